@@ -128,29 +128,26 @@ class MergedTable(Table[MergedSlice]):
         copies = [it.copies[source] for source in fresh if source in it.copies]
         living = [copy for copy in copies if copy.state is not State.GONE]
         best = max(living, key=lambda copy: (copy.position, not copy.differs), default=None)
-        steady = max(
-            (at for source, at in fresh.items() if _is_steady(it.copies.get(source))), default=NEVER
-        )
-        is_new = it.position == NOWHERE and it.hidden_at is None
-        if is_new and steady == NEVER and best is not None and _is_overtaken(best, copies):
+        steady_date = _steady_date(it, fresh)
+        is_steady = steady_date > NEVER
+        state = State.STEADY if is_steady else State.DOUBTFUL
+        if not is_steady and _begins_hidden(it, best, copies):
             it.hidden_at = now
         since = self.waiting.pop(key, now)
-        # A position that no steady source reaches is from a mesh that no longer exists.
-        outdated = steady > since + limits.OUTDATED
-        current = best is not None and (best.position >= it.position or outdated)  # rule 3
-        returns = it.hidden_at is None or (current and steady > it.hidden_at)  # rule 5
-        if steady > NEVER and not (current and returns):
-            self.waiting[key] = since
-        state = State.STEADY if steady > NEVER else State.DOUBTFUL
-        if best is not None and current and returns:
+        if best is not None and _may_show(it, best, steady_date, since):
             it.hidden_at = None
             for entry_id, (entry, known) in list(best.differs.items()):
                 self._show(key, entry_id, entry, cause or known)
             self.describe(key, best.position, state, best.host, now)
-        elif it.hidden_at is None and _is_abandoned(it, copies, living):  # rule 4
+            return
+        if is_steady:
+            self.waiting[key] = since
+        if it.hidden_at is not None:
+            self.describe(key, it.position, State.GONE, b"", now)
+        elif _is_abandoned(it, copies, living):  # rule 4
             self.hide(key, now, cause, copies)
         else:
-            self.describe(key, it.position, state if returns else State.GONE, b"", now)
+            self.describe(key, it.position, state, b"", now)
 
     def hide(
         self, key: SliceKey, now: float, cause: Cause | None, copies: Iterable[Copy] = ()
@@ -185,9 +182,28 @@ def _is_steady(copy: Copy | None) -> bool:
     return copy is not None and copy.state is State.STEADY and copy.size > 0
 
 
-def _is_overtaken(best: Copy, copies: list[Copy]) -> bool:
-    """Return whether a source has lost the node at a later position; not so in a handover."""
-    return best.position[0] > 0 and any(copy.position > best.position for copy in copies)
+def _steady_date(it: MergedSlice, fresh: Mapping[Source, float]) -> float:
+    """Return the latest steady date of the sources that have this slice steady."""
+    dates = (at for source, at in fresh.items() if _is_steady(it.copies.get(source)))
+    return max(dates, default=NEVER)
+
+
+def _begins_hidden(it: MergedSlice, best: Copy | None, copies: list[Copy]) -> bool:
+    """Return whether a source has lost the node of a new slice at a later position (rule 5)."""
+    is_new = it.position == NOWHERE and it.hidden_at is None
+    if not is_new or best is None:
+        return False
+    is_past_handover = best.position[0] > 0
+    return is_past_handover and any(copy.position > best.position for copy in copies)
+
+
+def _may_show(it: MergedSlice, best: Copy, steady_date: float, waits_since: float) -> bool:
+    """Return whether the best copy replaces what is shown."""
+    # A position that no steady source reaches is from a mesh that no longer exists.
+    is_outdated = steady_date > waits_since + limits.OUTDATED
+    if best.position < it.position and not is_outdated:  # rule 3
+        return False
+    return it.hidden_at is None or steady_date > it.hidden_at  # rule 5
 
 
 def _is_abandoned(it: MergedSlice, copies: list[Copy], living: list[Copy]) -> bool:

@@ -160,31 +160,41 @@ class Server(Generic[A]):
 
     def _answer(self, asker: Asker, ask: Ask, now: float) -> Answer:
         dated = ask.prompt or now - asker.dated >= limits.HOLD
-        updates, refused, behind = [], [], []
-        for want in ask.wants:
-            table = asker.pinned.get(want.view)
-            quiet = table is not None and table.is_at(want.cursor)
-            if quiet and not dated and want.view not in asker.refused:
-                continue
-            if (reason := self._refusal(want.view, now)) is not None or table is None:
-                refused.append(Refused(want.view, reason or Refusal.LIMIT))
-            elif quiet:
-                updates.append(table.update(want, now))
-            elif want.view not in asker.window.in_flight:
-                behind.append(want)
-        most = limits.WANTS_MAX - len(updates)
-        pages = self._pages(asker, behind, most, now) if asker.window.room else []
+        updates, refused, behind = self._triage(asker, ask, now, dated=dated)
+        pages = []
+        if asker.window.room:
+            pages = self._pages(asker, behind, limits.WANTS_MAX - len(updates), now)
         updates += (it.update for it in pages)
-        final = {it.update.view: it.update for it in pages}.values()
-        full = sum(it.last for it in final) < len(behind)
-        asker.owed = full or bool(asker.window.in_flight)
-        asker.window.sent(pages, asker.wants, now, full=full)
+        last_pages = {it.update.view: it.update for it in pages}.values()
+        completed = [it for it in last_pages if it.last]
+        is_full = len(completed) < len(behind)
+        asker.owed = is_full or bool(asker.window.in_flight)
+        asker.window.sent(pages, asker.wants, now, full=is_full)
         asker.refused = {it.view for it in refused}
-        if any(it.page and it.last for it in final):  # its dates are those of its first page
+        if any(it.page for it in completed):  # its dates are those of its first page
             asker.dated = NEVER
         elif dated:
             asker.dated = now
         return Answer(ask, now - asker.arrived, tuple(updates), tuple(refused), dated)
+
+    def _triage(
+        self, asker: Asker, ask: Ask, now: float, *, dated: bool
+    ) -> tuple[list[Update], list[Refused], list[Want]]:
+        """Return the dates of unchanged views, the refusals, and the wants that need pages."""
+        dates, refused, behind = [], [], []
+        for want in ask.wants:
+            table = asker.pinned.get(want.view)
+            is_unchanged = table is not None and table.is_at(want.cursor)
+            if is_unchanged and not dated and want.view not in asker.refused:
+                continue
+            reason = self._refusal(want.view, now)
+            if reason is not None or table is None:
+                refused.append(Refused(want.view, reason or Refusal.LIMIT))
+            elif is_unchanged:
+                dates.append(table.update(want, now))
+            elif want.view not in asker.window.in_flight:
+                behind.append(want)
+        return dates, refused, behind
 
     def _pages(self, asker: Asker, wants: list[Want], most: int, now: float) -> list[Page]:
         """Return up to `most` pages that about fill the asker's window.

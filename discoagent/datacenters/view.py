@@ -270,24 +270,37 @@ class View(MergedTable):
 
     def _counting(self, now: float) -> dict[Source, float]:
         """Return the sources that count, with their steady dates; none if the view stands still."""
-        terms, readings = self._terms, self._readings
-        fresh = [source for source, it in readings.items() if now - it.date < terms.stale_after]
-        if not fresh and self.inherits and self.date == NEVER:
-            fresh = [source for source, it in readings.items() if now - it.date < terms.hide_after]
-        if self.hidden_at is not None:  # else it would be fresh, and empty by rule 5
-            fresh = [source for source in fresh if readings[source].steady_date > self.hidden_at]
+        fresh = self._fresh(now)
         if not fresh:
             self._gathers_until = inf
             return {}
         if self._stands_still and self._gathers(fresh, now):
             return {}
-        near = max(readings[source].date for source in fresh) - terms.stale_after / 2
+        return {source: self._readings[source].steady_date for source in self._in_step(fresh)}
+
+    def _fresh(self, now: float) -> list[Source]:
+        """Return the sources whose copies are recent enough to be shown."""
+        fresh = self._younger_than(self._terms.stale_after, now)
+        if not fresh and self.inherits and self.date == NEVER:
+            fresh = self._younger_than(self._terms.hide_after, now)
+        if self.hidden_at is None:
+            return fresh
+        # Without a steady date after the hiding, the view would be fresh, and empty by rule 5.
+        return [source for source in fresh if self._readings[source].steady_date > self.hidden_at]
+
+    def _younger_than(self, age: float, now: float) -> list[Source]:
+        return [source for source, reading in self._readings.items() if now - reading.date < age]
+
+    def _in_step(self, fresh: list[Source]) -> list[Source]:
+        """Correct the fresh sources by their distance from the newest one."""
+        readings = self._readings
+        near = max(readings[source].date for source in fresh) - self._terms.stale_after / 2
         if self.date == NEVER:  # a new view remembers no end, so a source far behind must not count
-            fresh = [source for source in fresh if readings[source].date > near]
-        elif not self._stands_still:
-            # Sources that fall silent together end together: the last may be the worst.
-            fresh += [it for it in self._counted if it in readings and readings[it].date > near]
-        return {source: readings[source].steady_date for source in fresh}
+            return [source for source in fresh if readings[source].date > near]
+        if self._stands_still:
+            return fresh
+        # Sources that fall silent together end together: the last may be the worst.
+        return fresh + [it for it in self._counted if it in readings and readings[it].date > near]
 
     def _gathers(self, fresh: list[Source], now: float) -> bool:
         """Return whether to wait for further sources: the first to answer may be the worst."""

@@ -27,7 +27,7 @@ AT_START = {
     "cli.commands.broadcast.command:listen": "cli.commands.watch",
     "cli.commands.broadcast.command:_run": "cli.commands.broadcast.handler cli.commands.watch",
     "cli.commands.export:_follow": "cli.commands.watch",
-    "cli.commands.find:resolve": "cli.commands.watch",
+    "cli.commands.find:_wait_for_instance": "cli.commands.watch",
     "cli.commands.register:read_check": "api.check_notation",
     "cli.commands.register:_register_now_or_later": "cli.absent_agent",
     "cli.commands.register:run": "cli.child",

@@ -95,6 +95,12 @@ class Facts:
         return self.current if usable else None
 
     @property
+    def held_host(self) -> str | None:
+        """The address of `held`."""
+        held = self.held
+        return None if held is None else held.host
+
+    @property
     def is_displaced(self) -> bool:
         """True if the node has lost the address by which its peers knew it."""
         return self.has_joined and bool(self.current and (self.is_lost or self.current.stand_in))
@@ -140,28 +146,55 @@ def _back_to_the_cluster(facts: Facts) -> Choice | None:
 
 def _towards_found_hosts(facts: Facts) -> Choice | Undecided | None:
     """Take the network in which the cluster was found, if the peers give no better one."""
-    direct = [it for it in facts.found if it.direct]
-    # A broadcast crosses no router, so a routed sender was heard before a renumbering.
-    routes = direct if direct and facts.has_beacon else facts.found
+    routes = _found_routes(facts)
     if not routes or not _is_searching(facts):
         return None
-    held, sources = facts.held, {it.source for it in routes}
-    if held and facts.has_joined and held.host in sources:
+    held = facts.held
+    if held is not None and facts.has_joined:
+        if any(it.source == held.host for it in routes):
+            return held
+        if not held.stand_in and not facts.is_long_alone:
+            return _while_peers_may_answer(facts)
+    best = _best_source(facts, routes)
+    if not _may_hear_better(facts, best):
+        return Choice(best, Reason.FOUND, stand_in=facts.has_joined)
+    if held == Choice(best, Reason.FOUND):
         return held
-    if held and facts.has_joined and not (held.stand_in or facts.is_long_alone):
-        # Its peers may still answer. Until then, the found hosts must not learn a doubtful address.
-        are_peers = any(it.route in direct for it in facts.peers)
-        return Undecided.LISTEN if facts.has_beacon and not are_peers else None
-    routable = [it for it in routes if not is_link_local(it.source)] or routes
-    on_default = facts.default is not None and Route(facts.default) in routes
-    best = facts.default if on_default else _commonest(routable, held and held.host)
+    return Undecided.LISTEN
+
+
+def _found_routes(facts: Facts) -> Sequence[Route]:
+    """A broadcast crosses no router, so a routed sender was heard before a renumbering."""
+    direct = [it for it in facts.found if it.direct]
+    return direct if direct and facts.has_beacon else facts.found
+
+
+def _while_peers_may_answer(facts: Facts) -> Undecided | None:
+    """Hosts that a beacon has found must not learn a doubtful address, unless they are peers."""
+    has_found_a_peer = any(it.route.direct and it.route in facts.found for it in facts.peers)
+    if facts.has_beacon and not has_found_a_peer:
+        return Undecided.LISTEN
+    return None
+
+
+def _best_source(facts: Facts, routes: Sequence[Route]) -> str:
+    """Prefer the default route, then the commonest source, and a link-local one last."""
+    if facts.default is not None and Route(facts.default) in routes:
+        return facts.default
+    routable = [it for it in routes if not is_link_local(it.source)]
+    best = _commonest(routable or routes, facts.held_host)
     assert best is not None
-    is_final = best == facts.default and not (held and facts.has_joined)
-    has_others = any(it != best and not is_link_local(it) for it in facts.interfaces)
-    if facts.has_beacon and has_others and not is_final and facts.listened_for < LISTEN_SECONDS:
-        is_chosen = held == Choice(best, Reason.FOUND)
-        return held if is_chosen else Undecided.LISTEN
-    return Choice(best, Reason.FOUND, stand_in=facts.has_joined)
+    return best
+
+
+def _may_hear_better(facts: Facts, best: str) -> bool:
+    """Return whether the cluster's beacons may still arrive on another network."""
+    if not facts.has_beacon or facts.listened_for >= LISTEN_SECONDS:
+        return False
+    would_move = facts.held is not None and facts.has_joined
+    if best == facts.default and not would_move:
+        return False
+    return any(it != best and not is_link_local(it) for it in facts.interfaces)
 
 
 def _is_searching(facts: Facts) -> bool:
@@ -175,24 +208,35 @@ def _is_searching(facts: Facts) -> bool:
 
 def _towards_reporting_peers(facts: Facts) -> Choice | None:
     """Move for peers that cannot reach this node; for each only once, or it would never end."""
-    reporting, held = [it for it in facts.peers if it.reports], facts.held
-    if not reporting:
+    reporting = [it for it in facts.peers if it.reports]
+    if not reporting or _stays_despite(facts, reporting):
         return None
-    # A link-local address was only the last choice, and a newcomer may have none.
-    has_better = not all(is_link_local(it.route.source) for it in reporting)
-    if held and facts.has_beacon and not (is_link_local(held.host) and has_better):
-        # One host that lacks its usual network must not draw the others into a spare one.
-        content = any(it.present and not it.reports for it in facts.peers)
-        if content or Route(held.host) in facts.found:
-            return None
     host = _commonest(it.route for it in reporting if not it.obeyed)
-    if host is None:  # peers in separate networks: most of them win, but never a single one
-        host = _commonest((it.route for it in facts.peers), held and held.host)
-        if sum(it.route.source == host for it in facts.peers) < 2:
-            return None
-    if host is None or (held and host == held.host):
+    if host is None:
+        host = _source_of_most_peers(facts)
+    if host is None or host == facts.held_host:
         return None
     return Choice(host, Reason.REPORT, stand_in=facts.has_beacon and host != facts.default)
+
+
+def _stays_despite(facts: Facts, reporting: Sequence[Peer]) -> bool:
+    """One host that lacks its usual network must not draw the others into a spare one."""
+    host = facts.held_host
+    if host is None or not facts.has_beacon:
+        return False
+    # A link-local address was only the last choice, and a newcomer may have none.
+    if is_link_local(host) and not all(is_link_local(it.route.source) for it in reporting):
+        return False
+    is_reached = any(it.present and not it.reports for it in facts.peers)
+    return is_reached or Route(host) in facts.found
+
+
+def _source_of_most_peers(facts: Facts) -> str | None:
+    """Of peers in separate networks, most of them win, but never a single one."""
+    host = _commonest((it.route for it in facts.peers), facts.held_host)
+    if sum(it.route.source == host for it in facts.peers) < 2:
+        return None
+    return host
 
 
 def _keep(facts: Facts) -> Choice | None:

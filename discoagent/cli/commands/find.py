@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
@@ -96,19 +96,16 @@ def list_command(
     comparisons with and, or, not and parentheses. A missing field is null.
     """
     printer = options.printer()
-    if near and sort is not None:
-        usage("--near and --sort exclude each other: give one of them", "near")
-    by = "rtt" if near else (sort or "").removeprefix("-")
-    if sort is not None and by not in SORTED_BY:
-        usage(f"--sort: unknown key {by!r}; use one of {', '.join(SORTED_BY)}", "sort")
-    if dc is not None and options.moment is not None:
+    order = _sort_order(sort, near=near)
+    moment = options.moment
+    if dc is not None and moment is not None:
         usage("--dc: the event log has only this datacenter; run `discoctl at` there", "dc")
     warn_of_filter(options, filter)
+    is_filtered = bool(tags) or node is not None or filter is not None
     counts_hidden = printer.format in ("table", "wide") and not everything
     with catalog_client(options) as disco:
-        moment = options.moment
-        asked_for = partial(disco.list, dc=dc) if moment is None else partial(disco.at, moment)
-        found = asked_for(
+        ask = partial(disco.list, dc=dc) if moment is None else partial(disco.at, moment)
+        found = ask(
             *services,
             tag=list(tags) or None,
             node=node,
@@ -118,19 +115,44 @@ def list_command(
         known, remote = len(found), disco.remote
         if counts_hidden:
             found = [it for it in found if it.usable]
-        if by:
-            key = _distance(disco) if by == "rtt" else lambda it: getattr(it, by) or 0
-            found = sorted(found, key=key, reverse=str(sort).startswith("-"))
+        found = _sorted(found, order, disco)
         hidden = known - len(found)
-        filtered = bool(tags or node is not None or filter is not None)
         # `why` explains the present, so it is no help for a past moment.
-        none = _empty_list(services if moment is None else (), hidden, remote, filtered=filtered)
+        explained = services if moment is None else ()
+        none = _empty_list(explained, hidden, remote, filtered=is_filtered)
         printer.many(found[:limit], INSTANCES._replace(none=none))
-        if found and hidden and printer.out.isatty():
+        if not everything:
+            _suggest_all(printer, len(found), hidden, filter)
+        is_search = bool(services) or is_filtered
+        return finish(printer, disco, 1 if is_search and not found else 0)
+
+
+def _sort_order(sort: str | None, *, near: bool) -> str | None:
+    """Return the validated key of `--sort` or `--near`, with its `-` for the reverse order."""
+    if sort is None:
+        return "rtt" if near else None
+    if near:
+        usage("--near and --sort exclude each other: give one of them", "near")
+    if (by := sort.removeprefix("-")) not in SORTED_BY:
+        usage(f"--sort: unknown key {by!r}; use one of {', '.join(SORTED_BY)}", "sort")
+    return sort
+
+
+def _sorted(found: list[Instance], order: str | None, disco: "Disco") -> list[Instance]:
+    if order is None:
+        return found
+    by = order.removeprefix("-")
+    key = _distance(disco) if by == "rtt" else lambda it: getattr(it, by) or 0
+    return sorted(found, key=key, reverse=order.startswith("-"))
+
+
+def _suggest_all(printer: Printer, shown: int, hidden: int, expression: str | None) -> None:
+    """Name `--all` if it would show more."""
+    if shown:
+        if hidden and printer.out.isatty():
             printer.info(f"{hidden} more not usable; add --all to see why")
-        elif not (found or everything) and filter is not None and _asks_for_unusable(filter):
-            printer.info("only usable instances were searched; add --all for the other states")
-        return finish(printer, disco, 1 if (services or filtered) and not found else 0)
+    elif expression is not None and _asks_for_unusable(expression):
+        printer.info("only usable instances were searched; add --all for the other states")
 
 
 def _asks_for_unusable(expression: str) -> bool:
@@ -238,42 +260,79 @@ def resolve(
     the three nearest.
     """
     from discoagent.api import rules
-    from discoagent.client import calls
-    from discoagent.client.choice import resolvable
 
     if failover and dc is not None:
         usage("--dc and --failover exclude each other: give one of them", "failover")
     hashed = _key(key, near=near)
     tag = rules.tags(list(tags), "tags") if tags else None  # refused before the wait
-
-    def has_match(instances: list[Instance]) -> bool:
-        return any(set(tags) <= set(it.tags) for it in resolvable(instances))
-
+    lookup = _Lookup(service, tag, dc, failover)
     printer = options.printer()
     with catalog_client(options, waits=wait is not None) as disco:
         if wait is not None:
-            from discoagent.cli.commands.watch import wait_remote, wait_until
-
-            asked = calls.candidates(service, tag=tag, dc=dc, failover=failover)
-            remotely = partial(wait_remote, asked=asked, stale_ok=stale_ok)
-            waiting = wait_until if dc is None and not failover else remotely
-            waiting(options, disco, service, has_match, patience=wait)
+            _wait_for_instance(options, disco, lookup, wait, stale_ok=stale_ok)
         members = disco.members() if prefer or near else ()
-        with_port = calls.WITH_PORT if failover else None
-        found = resolvable(disco.list(service, tag=tag, filter=with_port, dc=dc, failover=failover))
-        if failover and found and disco.remote is not None:
-            printer.info(
-                f"{service} has no usable instance here; datacenter {disco.remote} answers"
-            )
+        found = _look_up(printer, disco, lookup)
         found = _arranged(found, prefer, members, near=near, key=hashed, one=one)
-        if one and found:
-            printer.one(found[0], INSTANCES)
-        elif found or (printer.format == "json" and not one):
-            printer.many(found, INSTANCES)
-        if not found and not disco.partial and (disco.stale is None or stale_ok):
+        _print_addresses(printer, found, one=one)
+        is_reliable = not disco.partial and (disco.stale is None or stale_ok)
+        if not found and is_reliable:
             raise _none(service, tags, None if failover else disco.remote, disco.unreachable)
         code = _staleness(printer, disco, stale_ok=stale_ok)
-        return finish(printer, disco, code) if disco.remote is None else code
+        if disco.remote is not None:
+            return code
+        return finish(printer, disco, code)
+
+
+class _Lookup(NamedTuple):
+    """What `resolve` asks for, and where."""
+
+    service: str
+    tags: Sequence[str] | None
+    dc: str | None
+    failover: bool
+
+
+def _wait_for_instance(
+    options: GlobalOptions, disco: "Disco", lookup: _Lookup, seconds: float, *, stale_ok: bool
+) -> None:
+    from discoagent.cli.commands.watch import wait_remote, wait_until
+    from discoagent.client import calls
+    from discoagent.client.choice import resolvable
+
+    service, tags, dc, failover = lookup
+    wanted = set(tags or ())
+
+    def has_match(instances: list[Instance]) -> bool:
+        return any(wanted.issubset(it.tags) for it in resolvable(instances))
+
+    asked = calls.candidates(service, tag=tags, dc=dc, failover=failover)
+    if dc is None and not failover:
+        wait_until(options, disco, service, has_match, patience=seconds)
+    else:
+        wait_remote(
+            options, disco, service, has_match, patience=seconds, asked=asked, stale_ok=stale_ok
+        )
+
+
+def _look_up(printer: Printer, disco: "Disco", lookup: _Lookup) -> list[Instance]:
+    """Return the usable instances with a port, and say so if a failover has found them."""
+    from discoagent.client import calls
+    from discoagent.client.choice import resolvable
+
+    service, tags, dc, failover = lookup
+    with_port = calls.WITH_PORT if failover else None
+    found = resolvable(disco.list(service, tag=tags, filter=with_port, dc=dc, failover=failover))
+    if failover and found and disco.remote is not None:
+        printer.info(f"{service} has no usable instance here; datacenter {disco.remote} answers")
+    return found
+
+
+def _print_addresses(printer: Printer, found: list[Instance], *, one: bool) -> None:
+    if one:
+        if found:
+            printer.one(found[0], INSTANCES)
+    elif found or printer.format == "json":
+        printer.many(found, INSTANCES)
 
 
 def _key(key: str | None, *, near: bool) -> bytes | None:

@@ -5,11 +5,11 @@ checks, and those about other datacenters.
 """
 
 import re
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from aiohttp import web
 
@@ -49,6 +49,38 @@ NO_INSTANCES = array(())
 _LOST_PLUS = re.compile(r"(:[0-9.]{2,12}) (?=[0-9]{2}:[0-9]{2}$)")
 
 
+class Selection(NamedTuple):
+    """The conditions of a query for instances, named as the arguments of `Disco.list`."""
+
+    tag: list[str]
+    node: str | None
+    filter: str | None
+    all: bool
+
+    @classmethod
+    def of(cls, query: Query) -> "Selection":
+        """Read them from a query. Raises InvalidRequest."""
+        return cls(query.all("tag"), query.one("node"), query.one("filter"), query.flag("all"))
+
+    @property
+    def narrows(self) -> bool:
+        """True if more than the state decides."""
+        return bool(self.tag) or self.node is not None or self.filter is not None
+
+    def among(self, instances: Iterable[Instance]) -> Iterable[Instance]:
+        """Select lazily. Raises InvalidRequest at once if the filter is invalid."""
+        if not self.all:
+            instances = (it for it in instances if it.usable)
+        if self.node is not None:
+            instances = (it for it in instances if it.node == self.node)
+        if self.tag:
+            tags = set(self.tag)
+            instances = (it for it in instances if tags.issubset(it.tags))
+        if self.filter is not None:
+            instances = filter(filters.parse(self.filter).fits, instances)
+        return instances
+
+
 class Api:
     """The routes."""
 
@@ -86,35 +118,32 @@ class Api:
         """Return the matching instances; without `all` only the usable ones."""
         query = Query(request)
         query.only("service", "tag", "node", "filter", "all", "at", "dc", "failover")
-        names, tags = query.all("service"), query.all("tag")
-        node, expression, every = query.one("node"), query.one("filter"), query.flag("all")
-        wanted: dict[str, Any] = {"tag": tags, "node": node, "all": every, "filter": expression}
+        names, selection = query.all("service"), Selection.of(query)
         dc, failover = self._where(query)
         if failover and len(set(names)) != 1:
             raise InvalidRequest("failover: needs exactly one `service`", field="failover")
-        if failover and every:
+        if failover and selection.all:
             raise refuse_together("failover", "all")
         if (moment := query.one("at")) is not None:
             if dc or failover:
                 raise refuse_together("dc" if dc else "failover", "at")
-            found = await self._follower.disco.at(_LOST_PLUS.sub(r"\1+", moment), *names, **wanted)
-            return answer([it.to_json() for it in found])
+            return await self._past_instances(moment, names, selection)
         if dc is None:
-            if not names and not tags and node is None and expression is None:
-                return raw_answer(await (self._all if every else self._usable).array())
-            fits = None if expression is None else filters.parse(expression).fits
-            local = await self._texts.array(
-                it
-                for it in self._named(names)
-                if (every or it.usable)
-                and (node is None or it.node == node)
-                and (not tags or set(tags) <= set(it.tags))
-                and (fits is None or fits(it))
-            )
-            if not (failover and self._fails_over(names[0], found=local != NO_INSTANCES)):
+            if not names and not selection.narrows:
+                whole = self._all if selection.all else self._usable
+                return raw_answer(await whole.array())
+            local = await self._texts.array(selection.among(self._named(names)))
+            if not failover or not self._fails_over(names[0], found=local != NO_INSTANCES):
                 return raw_answer(local)
-        found = await self._remote_list([*dict.fromkeys(names)], dc, **wanted)
+        found = await self._remote_list([*dict.fromkeys(names)], dc, **selection._asdict())
         return marked(self._remote, raw_answer(await self._texts.array(found)))
+
+    async def _past_instances(
+        self, moment: str, names: list[str], selection: Selection
+    ) -> web.Response:
+        moment = _LOST_PLUS.sub(r"\1+", moment)
+        found = await self._follower.disco.at(moment, *names, **selection._asdict())
+        return answer([it.to_json() for it in found])
 
     def _fails_over(self, service: str, *, found: bool) -> bool:
         """Return whether to ask other datacenters, given whether local instances were `found`."""
