@@ -1,18 +1,21 @@
 """The mesh: the ZeroMQ sockets between agents. No other module uses ZeroMQ for the wire.
 
-transport    `Transport` wires one class for each socket, and sends
+transport    `Transport` wires one class for each socket, sends, and reads the links' answers
 router       `Router` admits the messages of peers, and routes our answers
 publisher    `Publisher` sends our heartbeats
 subscriber   `Subscriber` receives those of all peers
 links        `Link` keeps the DEALER to one peer connected; its state is in `link_state`, `attempt`
 key_offer    `KeyOffer` chooses the key that a link offers
 host_name    `HostName` chooses the address that a link dials
-intake       `Inlet` drops what no socket may accept; `Intake` counts all drops
+intake       `Inlet` reads one socket within limits; `Intake` counts the transport's drops
 sockets      the options of every socket, its reader and its monitor
 curve        encryption, and access to the cluster
 listeners    the listening ports
 dialling     plain connections that show why a peer is silent; `screening` uses them after a crash
 wan          the sockets between gateways, with `wan_link`, `wan_port` and `wan_faults`
+
+A reason to drop an incoming message belongs to the reader of its socket: `Router._admit`,
+`Subscriber.drain` or `Transport._take_answer`. The gateways have their own readers and counters.
 
 The limits are in `backlog`, `inflow`, `quotas`, `repeats`, `turns` and `unfinished`, and the gauges
 in `lag` and `traffic`.

@@ -9,7 +9,10 @@ from discoagent.model.cluster_key import ClusterKey
 
 @dataclass(slots=True)
 class Attempt:
-    """Both connections to one address with one key. Only its link assigns the fields."""
+    """Both connections to one address with one key, also while libzmq reconnects them.
+
+    Only its link assigns the fields.
+    """
 
     address: Endpoint  # of the peer's ROUTER
     key: ClusterKey | None

@@ -6,7 +6,7 @@ from enum import Enum, auto
 class LinkState(Enum):
     """What a link is doing."""
 
-    CONNECTING = auto()  # nothing has failed since the link was made or redialled
+    CONNECTING = auto()  # not yet connected since the link was made, redialled or screened
     UP = auto()  # the DEALER is connected
     LOST = auto()  # the connection has ended, or its screening has failed; the attempts go on
     RESTING = auto()  # there is no attempt, and messages wait
@@ -21,7 +21,7 @@ class Trigger(Enum):
     SCREENING_PASSED = auto()
     REDIAL = auto()  # the command; or a dial or a Hello shows that the peer is back
     REST = auto()  # the command; or a dial finds no process
-    ATTEMPT = auto()  # for a resting link, the result of a lookup that began before the rest
+    ATTEMPT = auto()  # each attempt; a resting link gets one from a lookup that began earlier
 
 
 # Any other pair changes nothing. A link that is up gets ENDED before REDIAL or REST.
