@@ -3,7 +3,6 @@
 import subprocess
 
 SYSTEMCTL_SECONDS = 3.0
-STOPPING_JOBS = ("stop", "restart")
 
 
 class SystemctlError(Exception):
@@ -16,14 +15,14 @@ def main_pid(unit: str) -> int:
 
 
 def will_stop(unit: str) -> bool:
-    """Return whether the unit has a job that stops or restarts it."""
+    """Return whether a job stops or restarts the unit, or the host shuts down."""
     job = _property(unit, "Job")  # found by its number, because `unit` may be an alias
-    if not job:
-        return False
     for line in _systemctl("list-jobs", "--no-legend", "--full").splitlines():
         match line.split():
-            case [number, _, job_type, *_] if number == job:
-                return job_type in STOPPING_JOBS
+            case [number, _, "stop" | "restart", *_] if number == job:
+                return True
+            case [_, "shutdown.target", "start", *_]:  # DefaultDependencies=no gets no stop job
+                return True
     return False
 
 

@@ -39,6 +39,7 @@ FPM = Server(PHP, "php", 9000)
 REDIS = Server("redis-server.service", "db", 6379)
 NGINX = Server("nginx.service", "site", 80)  # It has an ExecStop= of its own.
 UNBOUND = Server("unbound.service", "dns", 53)
+EARLY = Server("early.service", "early", 8083)
 PACKAGED = (HAPROXY, FPM, REDIS, NGINX)
 FIRST, SECOND = (Server(f"web@{port}.service", "web", port) for port in (8081, 8082))
 FILES = {
@@ -48,6 +49,10 @@ FILES = {
     f"{UNITS}/web@.service": (
         f"[Service]\nExecStart={python()} -m http.server %i\nUser=app\nRestart=always\n"
         f"ExecReload=cat {RELOADED}\n"
+    ),
+    f"{UNITS}/{EARLY.unit}": (
+        f"[Unit]\nDefaultDependencies=no\n[Service]\nExecStart={python()} -m http.server 8083\n"
+        "[Install]\nWantedBy=multi-user.target\n"
     ),
     FILE: SETTINGS,
     "/etc/discoagent/render/web.env": RENDER,
@@ -268,15 +273,18 @@ def test_the_former_drop_in_works_and_is_replaced_without_an_event(host):
 
 
 def test_a_resolver_boots_and_drains_at_a_shutdown(host):
-    for server in (REDIS, UNBOUND):
+    """So does a unit that gets no stop job then, like that of rpcbind."""
+    servers = (REDIS, UNBOUND, EARLY)
+    for server in servers:
         set_up(host, server)
-    host.check("systemctl", "enable", "--now", REDIS.unit, UNBOUND.unit)
-    wait_until_passing(host, REDIS, UNBOUND)
+    host.check("systemctl", "enable", "--now", *(it.unit for it in servers))
+    wait_until_passing(host, *servers)
     instances = host.check("discoctl", "list", "-o", "name").split()
     host.reboot()
 
     assert host.finish_boot() == "running"
-    wait_until_passing(host, REDIS, UNBOUND)
+    wait_until_passing(host, *servers)
     logged = host.check("journalctl", "-o", "cat")
     assert "ordering cycle" not in logged
-    assert [logged.count(f"draining {it}\n") for it in instances] == [1, 1]
+    assert [logged.count(f"draining {it}\n") for it in instances] == [1, 1, 1]
+    assert "more than once" not in logged  # the unit adds no --id to that of REGISTER
