@@ -207,7 +207,7 @@ def test_a_unit_outlasts_faults_of_the_agent_and_its_own_crash(host):
 
 def test_only_a_stop_that_goes_on_ends_the_instance(host):
     """The reload of this unit lasts until the test ends it."""
-    set_up(host, FIRST)
+    set_up(host, FIRST, drain="5s")  # the test must cancel the stop within this time
     host.check("mkfifo", "-m", "666", RELOADED)
     systemctl(host, "start", FIRST)
     wait_until_passing(host, FIRST)
@@ -222,9 +222,10 @@ def test_only_a_stop_that_goes_on_ends_the_instance(host):
         host.check("systemctl", "try-restart", "discoagent*")
         assert events_until_now(host, witness) == []
 
-    host.check("systemctl", "stop", "--no-block", FIRST.unit)
-    until(lambda: states(host) == {("web", FIRST.port): "draining"}, "the drain")
-    host.check("systemctl", "reload", "--no-block", FIRST.unit)
+        host.check("systemctl", "stop", "--no-block", FIRST.unit)
+        witness.until("updated", f"web-{FIRST.port}")
+        host.check("systemctl", "reload", "--no-block", FIRST.unit)
+    assert "drained" in [it.cause for it in witness.events]
     host.check("sh", "-c", f"echo >{RELOADED}")
     wait_until_passing(host, FIRST)
     until(lambda: host.property("ActiveState", registering(FIRST)) == "active", "its return")
@@ -250,7 +251,8 @@ def test_the_reloads_of_render_cancel_no_stop(host):
     systemctl(host, "stop", FIRST, NGINX)
 
     assert_stopped_cleanly(host, FIRST, NGINX)
-    assert f":{FIRST.port}" not in host.path("/etc/nginx/conf.d/web.conf").read_text()
+    rendered = host.path("/etc/nginx/conf.d/web.conf")
+    until(lambda: f":{FIRST.port}" not in rendered.read_text(), "the file to lack the instance")
 
 
 def test_the_former_drop_in_works_and_is_replaced_without_an_event(host):
