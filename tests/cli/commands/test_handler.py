@@ -33,11 +33,11 @@ def test_a_message_comes_by_stdin_and_environment(disco, monkeypatch, tmp_path):
     for link, directory in zip(links, sys.path, strict=True):
         link.symlink_to(os.path.abspath(directory))
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, links)))
-    monkeypatch.setattr(ctl, "ARGV", (sys.executable, "-S", "-P", *ctl.ARGV[1:]))
+    argv = (sys.executable, "-S", "-P", *ctl.ARGV[1:])
     topic, event, payload = "$(exit 1); *", "`exit` '木\" $HOME", {"text": "a\nb\0\x9b"}
     command = (sys.executable, "-S", "-c", NOTING, "$DISCO_EVENT", "{}")
-    with started("listen", topic, "--count", "1", "--", *command) as listen:
-        remark(listen)
+    with started("listen", topic, "--count", "1", "--", *command, argv=argv) as listen:
+        assert "listening on" in remark(listen)
         disco.broadcast(topic, event, payload)
 
         assert json.loads(line(listen)) == [
