@@ -92,11 +92,11 @@ def ctl(*args: str, env: Mapping[str, str] | None = None, stdin: str | None = No
 
 @contextmanager
 def started(
-    *args: str, stdin: bool = False, argv: Sequence[str] = ARGV
+    *args: str, stdin: bool = False, argv: Sequence[str] = ()
 ) -> Iterator["subprocess.Popen[str]"]:
     """Start one command; kill it at the end of the block if it still runs."""
     with subprocess.Popen(
-        [*argv, *args],
+        [*(argv or ARGV), *args],
         env=environment(),
         stdin=subprocess.PIPE if stdin else subprocess.DEVNULL,
         stdout=subprocess.PIPE,
