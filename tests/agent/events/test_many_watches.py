@@ -65,6 +65,7 @@ def test_resuming_does_not_cost_watches_times_unrelated_events(world, monkeypatc
 
 
 def test_a_log_that_lacks_events_is_not_read_for_each_watch(world, monkeypatch):
+    monkeypatch.setattr("discoagent.store.store.STALL_SECONDS", 2.0)  # for events that never come
     monkeypatch.setattr(event_log, "EVENTS_KEPT", 50)
     monkeypatch.setattr(log_store, "INDEX_SECONDS", 600.0)
     watchers = [quiet(world, f"room{number}") for number in range(10)]
