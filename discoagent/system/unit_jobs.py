@@ -23,6 +23,8 @@ def will_stop(unit: str) -> bool:
                 return True
             case [_, "shutdown.target", "start", *_]:  # DefaultDependencies=no gets no stop job
                 return True
+            case _:
+                continue
     return False
 
 
