@@ -7,6 +7,7 @@ import inspect
 import textwrap
 from collections.abc import Callable
 from functools import partial
+from types import ModuleType
 from typing import TYPE_CHECKING
 
 import pytest
@@ -32,8 +33,10 @@ def seeds_from(first: int) -> Story:
     return partial(seeds, first)
 
 
-def rewrite(patch: pytest.MonkeyPatch, owner: type, method: str, old: str, new: str) -> None:
-    """Replace a piece of a method's source, which must occur once."""
+def rewrite(
+    patch: pytest.MonkeyPatch, owner: type | ModuleType, method: str, old: str, new: str
+) -> None:
+    """Replace a piece of the source of a method or function, which must occur once."""
     function = vars(owner)[method]
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(old) == 1, f"{owner.__name__}.{method} has changed"

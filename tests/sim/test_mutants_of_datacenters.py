@@ -6,6 +6,7 @@ import pytest
 
 from discoagent.core.entry import UNKNOWN
 from discoagent.core.replica import Replica
+from discoagent.datacenters import merge
 from discoagent.datacenters.exporter import Exporter
 from discoagent.datacenters.federation import Federation
 from discoagent.datacenters.importer import Importer
@@ -32,8 +33,8 @@ def one_source_at_a_time(patch: pytest.MonkeyPatch) -> None:
         patch,
         View,
         "_counting",
-        "steady_date for source in fresh}",
-        "date for source in fresh[:1]}",
+        "steady_date for source in self._in_step(fresh)}",
+        "date for source in self._in_step(fresh)[:1]}",
     )
 
 
@@ -74,7 +75,7 @@ def a_gateway_is_fresh_after_a_pause(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(stories.test_a_lagging_gateway_brings_nothing_back)
 def positions_fall(patch: pytest.MonkeyPatch) -> None:
     """The best of the present copies is shown, even if a better one was before."""
-    rewrite(patch, MergedTable, "merge", "best.position >= it.position or outdated", "True")
+    rewrite(patch, merge, "_may_show", "best.position < it.position", "False")
 
 
 @mutants.caught_by(stories.test_an_empty_slice_is_remembered)
@@ -92,7 +93,7 @@ def empty_slices_are_forgotten(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(stories.test_a_mesh_that_is_rebuilt_with_lower_incarnations)
 def no_position_is_given_up(patch: pytest.MonkeyPatch) -> None:
     """A node stays invisible until it has a higher incarnation than ever."""
-    rewrite(patch, MergedTable, "merge", " or outdated", "")
+    rewrite(patch, merge, "_may_show", " and not is_outdated", "")
 
 
 @mutants.caught_by(stories.test_a_gateway_that_skipped_the_life_of_an_instance)
@@ -152,7 +153,7 @@ def an_empty_copy_keeps_a_slice(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(partial(queued_heartbeats, "pause"))
 def any_copy_brings_a_slice_back(patch: pytest.MonkeyPatch) -> None:
     """It need not be steady."""
-    rewrite(patch, MergedTable, "merge", "(current and steady > it.hidden_at)", "current")
+    rewrite(patch, merge, "_may_show", "steady_date > it.hidden_at", "True")
 
 
 @mutants.caught_by(partial(queued_heartbeats, "hold_up"))
@@ -170,20 +171,19 @@ def the_steady_date_follows_the_date(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(stories.test_a_new_view_does_not_believe_a_source_that_missed_a_leave)
 def a_new_slice_is_always_shown(patch: pytest.MonkeyPatch) -> None:
     """Also if a source has seen its node go later."""
-    rewrite(patch, MergedTable, "merge", "_is_overtaken(best, copies)", "False")
+    rewrite(patch, MergedTable, "merge", "_begins_hidden(it, best, copies)", "False")
 
 
 @mutants.caught_by(stories.test_a_new_view_shows_a_restarting_node_that_one_source_has_lost)
 def a_handover_is_overtaken(patch: pytest.MonkeyPatch) -> None:
     """Its position counts as an old one."""
-    later = "any(it.position > best.position for it in copies)"
-    rewrite(patch, MergedTable, "merge", "_is_overtaken(best, copies)", later)
+    rewrite(patch, merge, "_begins_hidden", "is_past_handover and ", "")
 
 
 @mutants.caught_by(stories.test_a_hidden_view_returns_as_a_whole)
 def a_hidden_view_returns_empty(patch: pytest.MonkeyPatch) -> None:
     """Any fresh source ends the hiding."""
-    rewrite(patch, View, "_counting", "self.hidden_at is not None", "False")
+    rewrite(patch, View, "_fresh", "self.hidden_at is None", "True")
 
 
 @mutants.caught_by(stories.test_a_new_view_waits_for_the_slower_source)
@@ -201,19 +201,19 @@ def the_first_answer_ends_a_cut(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(stories.test_sources_that_fall_silent_together_end_together)
 def the_last_source_decides(patch: pytest.MonkeyPatch) -> None:
     """Each source stops counting at its own time."""
-    rewrite(patch, View, "_counting", "elif not self._stands_still:", "elif False:")
+    rewrite(patch, View, "_in_step", "if self._stands_still:", "if True:")
 
 
 @mutants.caught_by(stories.test_a_restarted_agent_does_not_believe_a_source_far_behind)
 def a_new_view_counts_each_fresh_source(patch: pytest.MonkeyPatch) -> None:
     """Also one that is far behind the others."""
-    rewrite(patch, View, "_counting", "if readings[source].date > near]", "]")
+    rewrite(patch, View, "_in_step", "if readings[source].date > near]", "]")
 
 
 @mutants.caught_by(stories.test_the_watcher_s_agent_restarts_during_a_cut)
 def no_view_inherits(patch: pytest.MonkeyPatch) -> None:
     """After a restart, only a fresh source gives a view."""
-    rewrite(patch, View, "_counting", "self.inherits", "False")
+    rewrite(patch, View, "_fresh", "self.inherits", "False")
 
 
 @pytest.mark.parametrize("name", mutants.params())
