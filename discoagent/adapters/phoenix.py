@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager, suppress
 from time import monotonic
 from typing import Any
 
+from discoagent.adapters.callbacks import in_own_task
 from discoagent.adapters.refusals import Refusals
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
@@ -355,7 +356,7 @@ async def _verdict(name: str, decide: Callable[..., Awaitable[Any]], *arguments:
     limit = asyncio.timeout(AUTHORIZE_SECONDS_MAX)
     try:
         async with limit:
-            verdict = await decide(*arguments)
+            verdict = await in_own_task(decide, *arguments)
     except TimeoutError as error:
         if limit.expired():
             error.add_note(f"{name} must return within {AUTHORIZE_SECONDS_MAX:g} s")
@@ -363,7 +364,7 @@ async def _verdict(name: str, decide: Callable[..., Awaitable[Any]], *arguments:
     except (DiscoError, asyncio.CancelledError) as error:  # as any other of the application
         raise RuntimeError(f"{name} failed") from error
     finally:
-        if task.cancelling():  # the socket has ended, even if the function has caught that
+        if task.cancelling():  # the client is gone, even if the function has caught that
             raise asyncio.CancelledError
     if verdict is None or verdict is False:
         raise Refused(UNAUTHORIZED, kind=UNAUTHORIZED)

@@ -25,6 +25,7 @@ from discoagent.adapters.messaging.pieces import MESSAGE_BYTES_MAX
 from discoagent.adapters.socketio import AsyncManager, Manager, link
 from discoagent.errors import InvalidRequest
 from tests.adapters.chats.sites import URL, Client, LoopSite, ThreadSite
+from tests.adapters.task_groups import fail_in_task_group
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.processes import Running
@@ -274,6 +275,18 @@ def test_the_next_loop_gets_a_listener(new_site):
     new_site().emit("again")
 
     assert client.event() == ["again"]
+
+
+def test_the_listener_goes_on_after_a_failed_task_group_in_a_callback(new_site, caplog):
+    asker, there = new_site(kind=LoopSite), new_site()
+    local, remote = Client(asker), Client(there)
+    asker.emit("ask", to=remote.sid, callback=fail_in_task_group)
+    assert remote.packet() == '421["ask"]'
+    remote.send("431[]")
+    there.emit("end")
+
+    assert local.event() == ["end"]
+    assert "no such user" in caplog.text
 
 
 def test_a_loop_ends_while_a_callback_waits(new_site, monkeypatch):

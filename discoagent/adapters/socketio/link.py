@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 
+from discoagent.adapters.callbacks import in_own_task
 from discoagent.adapters.messaging import sending
 from discoagent.adapters.messaging.receiving import Receiver
 from discoagent.adapters.messaging.threads import LazyThread
@@ -192,6 +193,9 @@ class LoopLink(Link):
             while not listener.closed:
                 if (message := self._read(await listener.poll(SWEEP_SECONDS), unpack)) is not None:
                     with self._handling(message):
-                        await handle(message)
+                        if message["method"] == "emit":  # frequent, and calls no application code
+                            await handle(message)
+                        else:
+                            await in_own_task(handle, message)
                     if (task := asyncio.current_task()) is not None and task.cancelling():
                         raise asyncio.CancelledError  # the library swallows it within a callback

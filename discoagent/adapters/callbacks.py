@@ -1,0 +1,26 @@
+"""Runs an application's async functions apart from the adapter's own task.
+
+Before Python 3.13, a failed TaskGroup leaves its task marked as cancelled. In an adapter's task,
+that would look like a request to stop.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextvars import copy_context
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+async def in_own_task(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    """Await a function in a new task, and adopt the context variables that it sets."""
+
+    async def call() -> T:
+        return await function(*arguments)
+
+    context = copy_context()
+    try:
+        return await asyncio.create_task(call(), context=context)
+    finally:
+        for variable, value in context.items():
+            variable.set(value)

@@ -1,0 +1,85 @@
+"""What the application's functions do to their own task does not affect the socket."""
+
+from contextlib import nullcontext, suppress
+from contextvars import ContextVar
+
+import pytest
+
+from discoagent.adapters.phoenix import PresenceApp, disconnect
+from tests.adapters.presence_app import agent, app, authorize, disco  # noqa: F401
+from tests.adapters.task_groups import fail_in_task_group
+from tests.phoenix.sockets import OK, ClosedError, connected, error
+
+# ruff: noqa: F811 - fixtures
+
+
+def failing_once(verdict, *, handles):
+    """Return a callback whose TaskGroup fails in the first call."""
+    failures = [fail_in_task_group]
+
+    async def callback(*_):
+        if failures:
+            with suppress(ExceptionGroup) if handles else nullcontext():
+                await failures.pop()()
+        return verdict
+
+    return callback
+
+
+@pytest.mark.parametrize("handles", [False, True])
+async def test_a_failed_task_group_in_authorize(app, caplog, handles):
+    async with connected(PresenceApp(failing_once(True, handles=handles))) as client:
+        reply = await client.ask("group", "phx_join")
+        assert reply == (OK if handles else error("internal error"))
+        assert await client.ask("group", "phx_join") == OK
+    assert ("no such user" in caplog.text) != handles
+
+
+@pytest.mark.parametrize("handles", [False, True])
+async def test_a_failed_task_group_in_on_push(app, caplog, handles):
+    app = PresenceApp(authorize, on_push=failing_once(True, handles=handles))
+    async with connected(app) as client:
+        await client.join("group")
+        assert await client.ask("group", "save") == (OK if handles else error("internal error"))
+        assert await client.ask("group", "save") == OK
+    assert ("no such user" in caplog.text) != handles
+
+
+async def test_a_failed_task_group_in_on_connect_refuses_only_that_socket(app, caplog):
+    app = PresenceApp(authorize, on_connect=failing_once(True, handles=False))
+    with pytest.raises(ClosedError):
+        async with connected(app):
+            pass
+    async with connected(app) as client:
+        await client.join("group")
+    assert "no such user" in caplog.text
+
+
+async def test_a_socket_whose_on_connect_handled_such_a_failure_can_be_closed(app, disco):
+    app = PresenceApp(authorize, on_connect=failing_once("handled", handles=True))
+    async with connected(app) as client:
+        await client.join("group")
+        disconnect(disco, "handled")
+        assert await client.close_code() == 1001
+
+
+async def test_context_variables_of_the_middleware_and_of_on_connect_reach_later_calls(app):
+    tenant, user, seen = ContextVar("tenant"), ContextVar("user"), []
+
+    async def on_connect(scope):
+        user.set(f"alice of {tenant.get()}")
+        return True
+
+    async def noting(*_):
+        seen.append((tenant.get(), user.get()))
+        return True
+
+    async def middleware(*connection):
+        tenant.set("shop")
+        await PresenceApp(noting, on_connect=on_connect, on_push=noting)(*connection)
+
+    async with connected(middleware) as client:
+        await client.join("context")
+        assert await client.ask("context", "save") == OK
+
+    assert seen == [("shop", "alice of shop")] * 2
