@@ -2,11 +2,14 @@
 
 The log is read in another thread. The event loop provides the current entries and the latest
 events.
+
+Users take turns, and each user's newest question comes first. In the order of arrival, each answer
+of a long queue would come after its client's timeout, and the retries would keep the queue long.
 """
 
 import asyncio
 import weakref
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -63,6 +66,11 @@ class Answer(NamedTuple):
     others: Sequence[Match] = ()
 
 
+class _Question(NamedTuple):
+    caller: Caller
+    read: Callable[[LogReader], Answer]
+
+
 class HistoryQueries:
     """Executes the operations `at` and `history`."""
 
@@ -89,7 +97,7 @@ class HistoryQueries:
         self._days = days
         self._rows = rows
         self._tasks: set[asyncio.Task[None]] = set()
-        self._one_of_user: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._waiting: dict[int, list[_Question]] = {}  # of each user with a task; newest last
         self._some_of_all = asyncio.Semaphore(QUESTIONS_AT_ONCE)
 
     def handlers(self, replies: Replies) -> Handlers:
@@ -112,10 +120,8 @@ class HistoryQueries:
             answer(caller, call.wait_ms, lambda record: _history(rows, record, call, since, me))
 
         def answer(caller: Caller, wait_ms: int, read: Callable[[LogReader], Answer]) -> None:
-            def begin() -> None:
-                self._spawn(self._answer(replies, caller, read))
-
-            replies.when_ready(caller, wait_ms, begin)
+            question = _Question(caller, read)
+            replies.when_ready(caller, wait_ms, lambda: self._queue(replies, question))
 
         return {operations.AtCall: at, operations.HistoryCall: history}
 
@@ -124,20 +130,38 @@ class HistoryQueries:
         for task in self._tasks:
             task.cancel()
 
-    async def _answer(
-        self, replies: Replies, caller: Caller, read: Callable[[LogReader], Answer]
-    ) -> None:
+    def _queue(self, replies: Replies, question: _Question) -> None:
+        uid = question.caller.asker.uid
+        if uid in self._waiting:
+            self._waiting[uid].append(question)
+        else:
+            self._waiting[uid] = [question]
+            self._spawn(self._serve_user(replies, uid))
+
+    async def _serve_user(self, replies: Replies, uid: int) -> None:
+        """Answer one question in each turn of a user, until none is left."""
+        questions = self._waiting[uid]
         try:
-            # In this order users take turns, regardless of their numbers of queries.
-            async with self._one_of_user[caller.asker.uid], self._some_of_all:
-                pages, missing, others = await self._read(read)
-                last = {**replies.quality(), "missing_ms": missing, **_other_matches(others)}
-                told = asyncio.Event()
-                pages = _of_this_thread(pages)
-                weakref.finalize(pages, self._set_soon, told).atexit = False
-                replies.pages(caller, pages, last)
-                del pages
-                await told.wait()  # before the next answer needs memory
+            while questions:
+                async with self._some_of_all:
+                    while questions and not replies.is_waiting(questions[-1].caller):
+                        questions.pop()
+                    if questions:
+                        await self._answer(replies, questions.pop())
+        finally:
+            del self._waiting[uid]
+
+    async def _answer(self, replies: Replies, question: _Question) -> None:
+        caller, read = question
+        try:
+            pages, missing, others = await self._read(read)
+            last = {**replies.quality(), "missing_ms": missing, **_other_matches(others)}
+            told = asyncio.Event()
+            pages = _of_this_thread(pages)
+            weakref.finalize(pages, self._set_soon, told).atexit = False
+            replies.pages(caller, pages, last)
+            del pages
+            await told.wait()  # before the next answer needs memory
         except Exception as error:  # noqa: BLE001 - the exception is the answer
             replies.fail(caller, error)
 

@@ -14,7 +14,7 @@ from discoagent.agent.local_api.operations import HistoryCall
 from discoagent.agent.local_api.replies import Caller
 from discoagent.core.entry import Cause, CauseWord, MemberRecord
 from tests.agent.local_world import World, in_world, turn
-from tests.waiting import DEADLINE
+from tests.waiting import DEADLINE, until
 
 
 def test_a_move_without_an_event_is_looked_at_once() -> None:
@@ -35,6 +35,11 @@ class Answers:
 
     def __init__(self) -> None:
         self.uids: list[int] = []
+        self.numbers: list[int] = []
+        self.closed: set[bytes] = set()  # the names of connections
+
+    def is_waiting(self, caller: Caller) -> bool:
+        return caller.name not in self.closed
 
     def when_ready(self, _caller: Caller, _wait_ms: int, then: Callable[[], None]) -> None:
         """Answer at once."""
@@ -45,6 +50,7 @@ class Answers:
         assert list(pages) == []
         assert last["missing_ms"] is None
         self.uids.append(caller.asker.uid)
+        self.numbers.append(caller.number)
 
     def fail(self, _: Caller, error: Exception) -> None:
         """Take an error."""
@@ -100,6 +106,34 @@ def test_one_user_s_questions_delay_no_other_user(monkeypatch: pytest.MonkeyPatc
                 await turn()
         assert sorted(answers.uids[:4]) == [1, 1, 2, 3]
         assert answers.uids[4:] == [1, 1]
+
+    in_world(story)
+
+
+def test_the_newest_question_comes_first_and_closed_connections_cost_no_read(monkeypatch):
+    """The oldest question is of a patient caller, who still gets its answer."""
+    reads, may_end = [], threading.Event()
+
+    def stored_logs():
+        reads.append(None)
+        may_end.wait(DEADLINE)
+        return {}
+
+    async def story(world):
+        monkeypatch.setattr(world.store, "stored_logs", stored_logs)
+        answers = Answers()
+        ask, user = asking(world, answers), ClientCredentials(1, 1, 0, in_container=True)
+        ask(Caller(b"running", 0, user), HistoryCall())
+        await until(lambda: reads)
+        for number, name in enumerate([b"patient", b"gone", b"gone", b"retry", b"gone"], 1):
+            ask(Caller(name, number, user), HistoryCall())
+        answers.closed.add(b"gone")
+        may_end.set()
+        await until(lambda: {1, 4} <= set(answers.numbers))
+        ask(Caller(b"later", 6, user), HistoryCall())
+        await until(lambda: 6 in answers.numbers)
+
+        assert (answers.numbers, len(reads)) == ([0, 4, 1, 6], 4)
 
     in_world(story)
 
