@@ -125,6 +125,7 @@ class AsyncConnection:
         self._streams: dict[int, Receiver] = {}
         self._greeting: Greeting | None = None
         self._hello: asyncio.Future[CallOutcome] | None = None
+        self._barrier: asyncio.Future[CallOutcome] | None = None
         self._writing = False
         self._next_look: asyncio.Handle | None = None
         self._drained = asyncio.Event()  # no request waits for the agent to read
@@ -177,6 +178,20 @@ class AsyncConnection:
             found, self._connection.session.offers = outcome.result()
             self._greeting = found
         return self._greeting
+
+    def send_barrier(self) -> None:
+        """Send a request whose answer shows that the agent has read all earlier ones."""
+        self._barrier = self._send_call(calls.hello())
+
+    async def wait_for_barrier(self, timeout: float) -> None:
+        """Wait until the last barrier is answered or the connection is lost.
+
+        Raises TimeoutExpired. An answer that comes later counts for the next call.
+        """
+        if self._barrier is not None and not self._barrier.done():
+            await asyncio.wait([self._barrier], timeout=timeout)
+            if not self._barrier.done():
+                raise self.silent(timeout)
 
     async def exchange(
         self, asked: Iterable[Call[Any] | DiscoError], timeout: float, late: Late | None = None

@@ -250,6 +250,7 @@ class AsyncKeeper:
 
     async def _serve(self, connection: AsyncConnection) -> None:
         """Make the calls that are due. Raises if the agent went away."""
+        await connection.wait_for_barrier(self._pool.timeout)
         agent = await connection.greeting(self._pool.timeout)
         while pending := self._held.pending_calls(
             agent.incarnation, time.monotonic(), connection.real_path, agent.node
@@ -280,6 +281,8 @@ class AsyncKeeper:
         again = repetitions(raced.values())
         if broken is not None:
             self._held.undone(again)
+            # Retries would queue behind the abandoned requests, and time out too.
+            connection.send_barrier()
             raise broken
         if again:
             await self._call(connection, again, raced)
