@@ -1,5 +1,6 @@
 """The instances as targets for Prometheus, and as endpoints for Envoy."""
 
+import asyncio
 from collections.abc import Iterator, Mapping
 
 from aiohttp import web
@@ -33,6 +34,7 @@ class TargetDiscovery:
 
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
+        self._making_whole = asyncio.Lock()  # side by side, all lists of a crowd would be late
         self._labels: dict[str, Mapping[str, str]] = {}  # of the nodes
         self._targets = InstanceTexts(lambda it: target(it, self._labels.get(it.node, NO_META)))
 
@@ -45,17 +47,23 @@ class TargetDiscovery:
         """Return the instances as scrape targets."""
         query = Query(request).only("service", "tag")
         names, tags = query.all("service"), set(query.all("tag"))
+        if names:
+            return await self._list_targets(sorted(set(names)), tags)
+        async with self._making_whole:
+            return await self._list_targets(self._follower.names(), tags)
+
+    async def _list_targets(self, services: list[str], tags: set[str]) -> web.Response:
         labels = {it.node: it.labels for it in self._follower.members}
         if labels != self._labels:
             self._labels = labels
             self._targets.clear()
-        found = (
+        # Not lazily: the list must be of one moment, although other tasks run while it is encoded.
+        found = [
             it
-            for it in self._follower.instances()
-            if it.port is not None
-            and (not names or it.service in names)
-            and (not tags or tags <= set(it.tags))
-        )
+            for service in services
+            for it in self._follower.instances(service)
+            if it.port is not None and tags.issubset(it.tags)
+        ]
         return raw_answer(await self._targets.array(found))
 
     async def envoy(self, request: web.Request) -> web.Response:

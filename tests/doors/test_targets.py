@@ -1,0 +1,79 @@
+"""The work for Prometheus's targets: only the named services, and one whole list at a time."""
+
+import asyncio
+import json
+
+import pytest
+from aiohttp.test_utils import make_mocked_request
+
+from discoagent.client.prometheus import PREFIX, target
+from discoagent.doors import instances
+from discoagent.doors.http import answers, targets
+from discoagent.doors.http.targets import TargetDiscovery
+from discoagent.model.instance import Instance
+from tests.doors.test_whole_lists import Door
+
+ALL = ["WEB/1", "db/1", "db/2", "web/1", "web/2"]
+
+
+@pytest.fixture
+def door():
+    door = Door()
+    for name in reversed(ALL):
+        door.put((*name.split("/"), "a"), tags=("t",) if name.endswith("1") else ())
+    door.put(("web", "without a port", "a"), port=None)
+    return door
+
+
+async def listed(discovery, query=""):
+    answer = await discovery.prometheus(make_mocked_request("GET", f"/v1/sd/prometheus?{query}"))
+    labels = [it["labels"] for it in json.loads(answer.body)]
+    return [f"{it[f'{PREFIX}service']}/{it[f'{PREFIX}id']}" for it in labels]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("", ALL),
+        ("tag=t", ["WEB/1", "db/1", "web/1"]),
+        ("service=web&service=db&service=web", ALL[1:]),
+        ("service=WEB&service=unknown", ["WEB/1"]),
+        ("service=Db", []),
+        ("service=", []),
+        ("service=db&tag=t", ["db/1"]),
+    ],
+)
+async def test_the_targets_and_their_order(door, query, expected):
+    assert await listed(TargetDiscovery(door.follower), query) == expected
+
+
+async def test_a_named_service_unpacks_no_other(door, monkeypatch):
+    unpacked, from_row = set(), Instance.from_row
+    door.follower._held._unpacked.clear()
+    monkeypatch.setattr(Instance, "from_row", lambda row: unpacked.add(row[0]) or from_row(row))
+
+    await listed(TargetDiscovery(door.follower), "service=db")
+
+    assert unpacked == {"db"}
+
+
+async def test_whole_lists_are_made_in_turn_and_delay_no_named_service(door, monkeypatch):
+    """The lists exceed the follower's cache, so they share no texts."""
+    monkeypatch.setattr(answers, "TURN_SECONDS", -1)
+    monkeypatch.setattr(instances, "UNPACKED_MAX", 0)
+    discovery, encoded, answered = TargetDiscovery(door.follower), [], []
+    monkeypatch.setattr(targets, "target", lambda *it: encoded.append(it) or target(*it))
+
+    async def ask(query):
+        await listed(discovery, query)
+        answered.append((query, len(encoded)))
+
+    abandoned = asyncio.create_task(ask(""))
+    crowd = asyncio.gather(*(ask("") for _ in range(10)), ask("service=WEB"))
+    await asyncio.sleep(0)
+    abandoned.cancel()
+    await crowd
+
+    (first, _), (_, work_for_a_whole_list) = answered[:2]
+    assert first == "service=WEB"
+    assert work_for_a_whole_list <= len(ALL) + 1
