@@ -1,6 +1,7 @@
-"""Lets the time of an event loop pass at once, to show that a deadline was cancelled."""
+"""Lets the time of an event loop pass at once: by a jump, or whenever the loop is idle."""
 
 import asyncio
+import selectors
 
 import pytest
 
@@ -22,3 +23,32 @@ async def skip(seconds: float) -> None:
     now = loop.time
     loop.time = lambda: now() + seconds
     await asyncio.sleep(0.001)  # timers run in the order of their times
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """A loop on which time passes when there is nothing else to do."""
+
+    def __init__(self) -> None:
+        self.now = 1_000.0
+        super().__init__(_Timeless(self))
+
+    def time(self) -> float:
+        """Return the virtual time."""
+        return self.now
+
+    async def shutdown_default_executor(self, *_: object) -> None:
+        """Ignore the timeout of newer Pythons, which would expire at once on this clock."""
+        await super().shutdown_default_executor()
+
+
+class _Timeless(selectors.DefaultSelector):
+    def __init__(self, loop: VirtualLoop) -> None:
+        super().__init__()
+        self._loop = loop
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        """Return what is ready; if that is nothing, the time is over."""
+        found = super().select(0)
+        if not found and timeout is not None and timeout > 0:
+            self._loop.now += timeout
+        return found

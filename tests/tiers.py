@@ -34,6 +34,10 @@ DEAR = {
         "test_a_join_gets_its_reply_then_the_state_then_diffs",
         "test_an_update_is_one_diff",
     ),
+    "adapters/test_phoenix_callbacks.py": (),
+    "adapters/test_phoenix_crowds.py": (
+        "test_a_leave_cancels_an_authorize_that_is_two_seconds_old",
+    ),
     "adapters/test_phoenix_disconnect.py": (),
     "adapters/test_phoenix_idle_topics.py": ("test_a_topic_without_metas_has_no_task",),
     "adapters/test_phoenix_isolation.py": (),
@@ -182,6 +186,7 @@ DEAR = {
         "test_workers_share_an_instance_and_a_stranger_is_told_of_the_option",
     ),
     "client/test_shortages.py": (),
+    "client/test_slow_agent.py": (),
     "client/test_types.py": (),
     "client/test_watch_keys.py": ("test_events_have_the_first_and_the_last_meta",),
     "config/test_any_content.py": (),

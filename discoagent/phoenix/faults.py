@@ -36,6 +36,14 @@ class Faults:
             "and that `authorize` and `on_push` are quick",
         )
 
+    def join_abandoned(self, topic: str) -> None:
+        """Report a slow `authorize` that was cancelled because its client left."""
+        self._others.report(
+            "abandoned",
+            f"cancelled a slow `authorize`: the client gave up its join of {shorten(topic)}",
+            "make it faster; see `discoctl manual 'presence#many-browsers-at-once'`",
+        )
+
     def slow_socket(self, topic: str) -> None:
         """Report a socket that begins to lose messages."""
         self._others.report(

@@ -3,6 +3,10 @@
 The requests of a topic are answered in their order, by a task of that topic. So a request that
 waits delays neither the heartbeats nor the other topics. Phoenix's client leaves a join that gets
 no reply in time, and joins again; the work for such a join is skipped.
+
+If its `authorize` already runs and is slow, it is cancelled. Otherwise abandoned calls would fill
+the application's queue, such as Django's thread, and every later join would time out too. A quick
+one may finish: pages often leave at once, and a cancellation can interrupt a write.
 """
 
 import asyncio
@@ -18,12 +22,13 @@ from discoagent.phoenix.deadline import deadline
 from discoagent.phoenix.frames import Request, SocketError
 from discoagent.phoenix.hub import AGENT_WAIT_SECONDS, Hub, waiting_for_agent
 from discoagent.phoenix.outbox import Outbox
-from discoagent.phoenix.policy import OWN_ID, Broadcast, Change, Policy
+from discoagent.phoenix.policy import OWN_ID, Admission, Broadcast, Change, Policy
 from discoagent.phoenix.turns import Turn
 
 OPEN_REQUESTS_MAX = 1_000
 OPEN_BYTES_MAX = 1024 * 1024  # of these requests
 STUCK_SECONDS = 1.0  # without a reply; then requests beyond these limits are refused
+SLOW_DECISION_SECONDS = 2.0  # from this age on, a leave cancels the decision on its join
 CLOSE_SECONDS = 1.0  # for a server to send the close frame
 INTERNAL = "internal error"
 LEFT = "left before the join was answered"
@@ -45,6 +50,13 @@ class _Join(NamedTuple):
 
     request: Request
     turn: Turn
+
+
+class _Decision(NamedTuple):
+    """A running call of `Policy.join`. Its timeout has no deadline until the client leaves."""
+
+    timeout: asyncio.Timeout
+    slow_at: float
 
 
 class Transport(Protocol):
@@ -73,6 +85,7 @@ class Session:
         self._tasks: set[asyncio.Task[None]] = set()
         self._open = self._open_bytes = 0  # requests without a reply
         self._joins: dict[str, _Join] = {}
+        self._decisions: dict[str, _Decision] = {}  # by topic, until the client leaves
         self._answered = asyncio.Event()
         self._stuck_at = 0.0
         self._version: int | None = None
@@ -164,8 +177,8 @@ class Session:
         if request.topic in self._queues:
             self._queues[request.topic].append(request)
             join = self._joins.get(request.topic)
-            if join and self._is_left(join.request) and not join.turn.begun.done():
-                self._hub.turns.end(join.turn)
+            if join and self._is_left(join.request):
+                self._abandon(join)
             return
         self._queues[request.topic] = []
         if request.event == "phx_join":
@@ -174,6 +187,13 @@ class Session:
             self._ask_turn(request).turn.begun.add_done_callback(partial(self._start_join, request))
         else:
             self._start(request)
+
+    def _abandon(self, join: _Join) -> None:
+        """Stop waiting for the turn of a join that was left, or for a slow decision on it."""
+        if not join.turn.begun.done():
+            self._hub.turns.end(join.turn)
+        elif decision := self._decisions.pop(join.request.topic, None):
+            decision.timeout.reschedule(decision.slow_at)
 
     def _start_join(self, request: Request, _: object) -> None:
         if request.topic in self._joins:  # else the socket has ended
@@ -291,9 +311,7 @@ class Session:
         try:
             await turn.begun
             self._check_wanted(request)
-            presence, broadcasts, count_only = await self._policy.join(
-                request.topic, request.payload
-            )
+            presence, broadcasts, count_only = await self._decide(request)
             self._check_wanted(request)
             channel = Channel(
                 self._hub,
@@ -316,6 +334,22 @@ class Session:
                 channel.close()
             raise
         return channel
+
+    async def _decide(self, join: Request) -> Admission:
+        """Ask the policy. Raises _LeftError if that is slow and the client has left."""
+        slow_at = asyncio.get_running_loop().time() + SLOW_DECISION_SECONDS
+        timeout = asyncio.timeout(None)
+        self._decisions[join.topic] = _Decision(timeout, slow_at)
+        try:
+            async with timeout:
+                return await self._policy.join(join.topic, join.payload)
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            self._hub.faults.join_abandoned(join.topic)
+            raise _LeftError from None
+        finally:
+            self._decisions.pop(join.topic, None)
 
     async def _change(self, channel: Channel, change: Change) -> None:
         metas, most = channel.metas, self._policy.metas_max

@@ -83,6 +83,7 @@ def write_files(directory):
     for block in BLOCKS:
         if name := FILE.match(block[0]):
             files[name[1]] = files.get(name[1], "") + block[2]
+    del files["mysite/settings.py"]  # those settings need PostgreSQL
     for name, source in files.items():
         (directory / name).parent.mkdir(exist_ok=True)
         (directory / name).write_text(source)

@@ -6,7 +6,6 @@ Real processes, real pidfds, and a virtual clock: the loop never waits, it takes
 
 import asyncio
 import contextlib
-import selectors
 import subprocess
 from collections.abc import Mapping
 from typing import Any
@@ -26,40 +25,12 @@ from discoagent.model.instance import packed_state, unpack_actor
 from discoagent.store.rows import StoredEntry
 from tests.agent.local_world import ME, World, end
 from tests.core.cluster import Cluster
+from tests.loop_time import VirtualLoop
 
 TTL = 10.0
 CHECK = 25.0
 HOUR_MS = 3_600_000
 HAND = "by hand"  # the actor of a change: this process, or none
-
-
-class VirtualLoop(asyncio.SelectorEventLoop):
-    """A loop on which time passes when there is nothing else to do."""
-
-    def __init__(self) -> None:
-        self.now = 1_000.0
-        super().__init__(_Timeless(self))
-
-    def time(self) -> float:
-        """Return the virtual time."""
-        return self.now
-
-    async def shutdown_default_executor(self, *_: object) -> None:
-        """Ignore the timeout of newer Pythons, which would expire at once on this clock."""
-        await super().shutdown_default_executor()
-
-
-class _Timeless(selectors.DefaultSelector):
-    def __init__(self, loop: VirtualLoop) -> None:
-        super().__init__()
-        self._loop = loop
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        """Return what is ready; if that is nothing, the time is over."""
-        found = super().select(0)
-        if not found and timeout is not None and timeout > 0:
-            self._loop.now += timeout
-        return found
 
 
 class Lives(RuleBasedStateMachine):
