@@ -148,6 +148,24 @@ def test_a_crash_across_a_far_link_causes_no_event(rtt_ms, crashed):
         assert_quiet_restart(cluster, cluster[crashed], killed=True)
 
 
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("crashed", [1, FAR])
+@pytest.mark.parametrize("size", [2, 3])
+def test_ten_crashes_across_a_far_link_cause_no_event(size, crashed):
+    """The agent is often back before the first dial arrives, so its port never refuses."""
+    with joined(size, Link(1300)) as (cluster, _):
+        since, host = now(), cluster[crashed]
+        for _ in range(10):
+            assert_no_events(cluster, since)  # until the handshakes are over
+            host.kill_agent()
+            time.sleep(RESTART_SECONDS)
+            start(cluster, host)
+            assert_first_answer_is_complete(cluster, host)
+            cluster.wait_until_known()
+        assert_no_events(cluster, since)
+
+
 @pytest.mark.parametrize(
     ("size", "rate", "instances", "restarted"),
     [(2, 200e3, 220, FAR), soak(5, 1e6, 350, FAR), soak(3, 250e3, 350, 1)],

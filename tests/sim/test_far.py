@@ -64,6 +64,42 @@ def test_a_crash_causes_no_event(round_trip, absence):
     assert [cause for _, it, cause in told(world, "a") if it == "b@b"] == ["registered"]
 
 
+@pytest.mark.parametrize("crashed", "ab")
+def test_a_crash_that_no_dial_sees_causes_no_event(crashed):
+    """The agent is back before the first dial arrives, so it is silent and its port accepts.
+
+    The simulated handshakes are shorter than real ones, so messages are lost for six round trips.
+    """
+    world = far_cluster(1.3, "abc")
+    world.crash(crashed)
+    world.start(crashed)
+    world.network.lose = lambda source, target, *_: crashed in (source, target)
+    world.run(6 * 1.3)
+    world.network.lose = None
+    world.run(20)
+
+    for observer in {*"abc"} - {crashed}:
+        assert [cause for *_, cause in told(world, observer)] == ["registered"] * 3
+
+
+@pytest.mark.parametrize("after", [0.0, 0.5, 2.0])
+@pytest.mark.parametrize("silence", ["paused", "silent"])
+def test_a_host_that_dies_after_a_silence_is_hidden_in_time(silence, after):
+    """Its port has just accepted dials, so the next ones are long."""
+    world = far_cluster(0.002, "abc")
+    if silence == "paused":
+        world.pause("b", 3.5)
+    else:
+        world.network.lose = lambda source, *_: source == "b"
+    world.run(3.5)
+    world.network.lose = None
+    world.run(after)
+    world.power_off("b")
+    world.run(world.profile.timing.down_after + 1)
+
+    assert world.shown("a") == world.shown("c") == ["web/a@a", "web/c@c"]
+
+
 @pytest.mark.parametrize("after", [1.0, 2.2])
 def test_a_host_that_dies_during_a_restart_is_hidden_in_time(after):
     world = far_cluster(0.002)
