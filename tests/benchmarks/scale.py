@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,7 @@ from tests.benchmarks.kit.release import codes
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.benchmarks.kit.restart import TIMINGS
 from tests.benchmarks.kit.swarm import SwarmProcess, peers_possible, swarm
+from tests.processes import Running, isolated
 from tests.releases.running import Code
 from tests.waiting import wait_until
 
@@ -38,6 +39,7 @@ START_SECONDS_MAX = 60.0
 AGEING, AGEING_PAUSE = 256, 0.05  # a queue of libzmq touches all its memory with so many messages
 SURVIVOR_EVERY = 20
 RESTART, MOSTLY_DEAD = "restart, s of CPU time", "start among dead peers, s until ready"
+WITH_DOORS = "idle with both doors, % of a core"
 LOOK_AGAIN = 0.25  # each look takes some of the agent's time
 SET_DOWN = re.compile(r"node (\S+): \w+ -> down")
 
@@ -62,7 +64,7 @@ class Cost(NamedTuple):
 
 
 class Case(NamedTuple):
-    """A size and a timing. `thorough`: also with aged queues, and with most peers dead.
+    """A size and a timing. `thorough`: also with doors, aged queues, and most peers dead.
 
     `killed`: the restart follows a SIGKILL, so the agent screens its peers' ports.
     """
@@ -148,12 +150,28 @@ def _measure(
             row("idle, the swarm's share of a core", f"{busy:.1f} %")
             figures = {"idle, % of a core": cost.busy, "fresh, MiB": cost.memory / 2**20}
             if case.thorough:
+                figures[WITH_DOORS] = _idle_with_doors(code, agent, seconds)
                 figures["aged, MiB"] = _age(agent, others, peers, ageing)
             start = partial(start, bind=agent.bind)
             figures[RESTART] = _restart(agent, start, others, case, settle)
         if case.thorough:
             figures[MOSTLY_DEAD] = _start_among_the_dead(start, others, peers)
     return figures
+
+
+def _idle_with_doors(code: Code, agent: AgentProcess, seconds: float) -> float:
+    """Return the share of a core of the agent, its HTTP door and its DNS door together."""
+    with ExitStack() as stack:
+        pids = [agent.pid]
+        for script in ("discoagent-http", "discoagent-dns"):
+            flags = isolated("--socket", agent.socket, "--listen", "127.0.0.1:0")
+            door = stack.enter_context(Running([*code.command(script), *flags], code.environment))
+            door.line("^ready ")
+            pids.append(door.process.pid)
+        pause(seconds / 4)
+        busy = load_of(pids, 2.5 * seconds)  # by default, two of the doors' periods of 10 s
+    row("idle with both doors, share of a core", f"{busy:.1f} %")
+    return busy
 
 
 def _age(agent: AgentProcess, others: SwarmProcess, peers: int, rounds: int) -> float:
