@@ -26,6 +26,7 @@ def test_the_json_is_that_of_discoctl(host: Host) -> None:
             "/v1/instances?service=web&all": instances,
             "/v1/instances?service=web&all=false": [first],
             "/v1/instances?tag=v2": [first],
+            "/v1/instances?tag=v2&tag=v3": [],
             "/v1/instances?all&filter=port+%3E+80": [second],
             "/v1/instances?node=b": [],
             "/v1/instances?service=none": [],
@@ -37,6 +38,7 @@ def test_the_json_is_that_of_discoctl(host: Host) -> None:
             found = host.door.ask(path)
             assert (found.status, found.json) == (200, expected), path
             assert found.headers["Content-Type"] == "application/json"
+        assert host.door.ask("/v1/resolve/web?tag=v2&tag=v3").status == 404
         assert host.door.ask("/v1/status").json["node"] == "a"
         assert [it["node"] for it in host.door.ask("/v1/members").json] == ["a"]
         assert host.door.ask("/v1/why/a").json["state"] == "alive"

@@ -41,6 +41,7 @@ async def listed(discovery, query=""):
         ("service=Db", []),
         ("service=", []),
         ("service=db&tag=t", ["db/1"]),
+        ("tag=t&tag=other", []),
     ],
 )
 async def test_the_targets_and_their_order(door, query, expected):

@@ -6,6 +6,8 @@ import signal
 from tests.agent.harness import Cluster
 from tests.waiting import wait_until
 
+LOGGING = "tests.agent.programs.logs_screenings"
+
 
 def screenings_at(agent):
     """Only a screening connects to the port of the heartbeats without a handshake."""
@@ -28,6 +30,24 @@ def test_only_a_start_after_a_crash_screens():
 
         assert seen == [0, 1, 1]
         assert cluster["a"].findings() == []
+
+
+def test_the_dial_of_a_stored_peer_counts_as_its_screening():
+    """A far peer has no round trip to spare. It is stopped at first, or its Hello might lead."""
+    with Cluster("a", "b") as cluster:
+        a = cluster["a"]
+        cluster["b"].stop()  # stores its peer
+        cluster.start("b", join=[]).stop(signal.SIGKILL)
+        a.process.send_signal(signal.SIGSTOP)
+        try:
+            b = cluster.start("b", join=[], ready=False, program=LOGGING)
+            b.logged(f"admitted {a.bind}")
+        finally:
+            a.process.send_signal(signal.SIGCONT)
+        host, _, port = a.bind.rpartition(":")
+        b.logged(f"screening {host}:{int(port) + 1}")
+
+        assert not [it for it in b.lines if f"screening {a.bind}" in it]
 
 
 def test_a_later_incarnation_of_the_process_screens_too():
