@@ -35,7 +35,7 @@ from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.agent.recovery.renaming import continued
 from discoagent.agent.remote import wan
 from discoagent.agent.stored.interim import Interim
-from discoagent.agent.stored.rows import advertised_host
+from discoagent.agent.stored.rows import advertised_host, is_of_boot
 from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
 from discoagent.core.digest import name_hash
 from discoagent.core.effects import IncarnationTooLow
@@ -108,6 +108,9 @@ class Supervisor:
                 _log.warning("%s", warning)
             store = self._open_store(directory)
             try:
+                if _is_fresh_start(store):
+                    # Before the first write, after which a crash would leave a complete state.
+                    self._manager.mark_fresh_start()
                 self._keyring.load_node_key(is_foreign=store.recall.began_foreign)
                 peers = last_present(store.recalled.peers)
                 address = OwnAddress(
@@ -414,6 +417,14 @@ class Supervisor:
         listening = await network.listenable(bind, "bind")
         await address.choose_first(peers)
         return listening
+
+
+def _is_fresh_start(store: Store) -> bool:
+    """Return whether the state may lack instances of running processes, and will not get them."""
+    if store.recall.is_unread or store.former_node is not None:  # read later, or inherited
+        return False
+    boot = name_hash(credentials.boot_id())
+    return not (store.recalled.good and is_of_boot(store.recalled.entries, boot))
 
 
 def _call_in_loop(

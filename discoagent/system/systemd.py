@@ -15,12 +15,15 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Mapping, MutableMapping
+from contextlib import suppress
+from pathlib import Path
 
 STATUS_INTERVAL = 2.0  # seconds between two updates of `STATUS=`
 SIGNS_PER_LIMIT = 3  # watchdog messages within the time that is allowed for one
 MICROSECOND = 1e-6
 HOST_STATE = ("systemctl", "is-system-running")
 HOST_STATE_SECONDS = 3.0  # for an answer, while the manager is stopping other units
+FRESH_START_FILE = "_DISCO_FRESH_START_FILE"  # a private variable of discoagent.service
 
 
 def address(environ: Mapping[str, str]) -> str | None:
@@ -88,6 +91,7 @@ class Manager:
         limit = watchdog_limit(environ, os.getpid()) if self._address else None
         for name in ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"):
             environ.pop(name, None)
+        self._fresh_start_file = environ.pop(FRESH_START_FILE, None)
         self._now = now
         self._sign_interval = None if limit is None else limit / SIGNS_PER_LIMIT
         self.interval = min(self._sign_interval or STATUS_INTERVAL, STATUS_INTERVAL) / 2
@@ -108,6 +112,12 @@ class Manager:
         self._is_ready_lost = not self._say({"READY": "1", "STATUS": status})
         if not self._is_ready_lost:
             self._status = status
+
+    def mark_fresh_start(self) -> None:
+        """Create the file for which our unit restarts the registering units after `ready`."""
+        if self._fresh_start_file:
+            with suppress(OSError):  # `doctor` then names the services that stay unlisted
+                Path(self._fresh_start_file).touch()
 
     def waiting(self, status: str) -> None:
         """Report what the start waits for. The watchdog does not run before `ready`."""

@@ -1,12 +1,39 @@
-"""Asks systemd about another unit's main process and pending job, by `systemctl`."""
+"""Asks systemd about other units' main processes and pending jobs, by `systemctl`."""
 
 import subprocess
+from collections.abc import Sequence
+from typing import NamedTuple
 
 SYSTEMCTL_SECONDS = 3.0
 
 
 class SystemctlError(Exception):
     """`systemctl` has failed, or has not answered in time."""
+
+
+class SystemctlTimeoutError(SystemctlError):
+    """`systemctl` has not answered in time."""
+
+
+class UnitState(NamedTuple):
+    """`sub_state`: such as `running` or `failed`. `main_pid` is 0 without a main process."""
+
+    sub_state: str
+    main_pid: int
+    has_job: bool
+
+
+def states(units: Sequence[str]) -> dict[str, UnitState]:
+    """Return the state of each unit, by one call."""
+    shown = _systemctl("show", "--property=SubState,MainPID,Job", "--", *units)
+    found = {}
+    for unit, block in zip(units, shown.split("\n\n"), strict=False):
+        values = dict(line.split("=", 1) for line in block.splitlines())
+        pid = int(values.get("MainPID", 0))
+        found[unit] = UnitState(values.get("SubState", ""), pid, bool(values.get("Job")))
+    if len(found) < len(set(units)):
+        raise SystemctlError("systemctl show has left out a unit")
+    return found
 
 
 def main_pid(unit: str) -> int:
@@ -46,7 +73,9 @@ def _systemctl(*words: str) -> str:
             timeout=SYSTEMCTL_SECONDS,
             check=False,
         )
-    except (OSError, subprocess.TimeoutExpired) as error:
+    except subprocess.TimeoutExpired as error:
+        raise SystemctlTimeoutError(f"systemctl {words[0]} has failed: {error}") from error
+    except OSError as error:
         raise SystemctlError(f"systemctl {words[0]} has failed: {error}") from error
     if done.returncode:
         raise SystemctlError(f"systemctl {words[0]} has failed: {done.stderr.strip()}")

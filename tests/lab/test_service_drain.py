@@ -10,6 +10,8 @@ from tests.agent.restarting import Witness, told
 from tests.lab.documented import block
 from tests.lab.hosts import SOCKET
 from tests.lab.installed import DROP_IN, installed, program, python
+from tests.lab.registering import LEAVE, follow_advice, shell, unit_warnings
+from tests.lab.test_service_boot import STARTING
 from tests.lab.test_service_units import UNITS, listed, main_pid
 from tests.lab.waiting import until
 from tests.manual.documents import MANUAL
@@ -231,10 +233,49 @@ def test_only_a_stop_that_goes_on_ends_the_instance(host):
     until(lambda: host.property("ActiveState", registering(FIRST)) == "active", "its return")
     assert listed(host, "web") == [pid]
 
+    # What a stop leaves behind that was cancelled after the drain.
+    shell(host, f"systemctl stop {registering(FIRST)}; discoctl deregister web-{FIRST.port}")
+    (warning,) = unit_warnings(host)
+    follow_advice(host, warning)
+    wait_until_passing(host, FIRST)
+
+    a_fresh_start_cancels_no_stop(host)
+
     set_up(host, FIRST, drain="soon")
     systemctl(host, "stop", FIRST)
     assert_stopped_cleanly(host, FIRST)
     assert "DRAIN: must be a duration" in host.check("journalctl", "-u", registering(FIRST))
+
+
+def a_fresh_start_cancels_no_stop(host):
+    """Neither one that drains, nor one that still waits for another unit."""
+    host.check("systemctl", "stop", "--no-block", FIRST.unit)
+    until(lambda: states(host) == {("web", FIRST.port): "draining"}, "the drain")
+    shell(host, LEAVE)
+    until(lambda: not host.check("systemctl", "list-jobs", "--no-legend"), "the stop")
+    assert_stopped_cleanly(host, FIRST)
+    systemctl(host, "start", FIRST)
+    wait_until_passing(host, FIRST)
+
+    # Each reader of a pipe waits until the test writes to it.
+    stops_first = f"-p After={registering(FIRST)} -p 'ExecStop=cat /run/may-stop' sleep infinity"
+    late = f"{UNITS}/discoagent.service.d/late.conf"
+    host.path(late).parent.mkdir()
+    host.write(late, "[Service]\nExecStartPre=+cat /run/may-start\n")
+    shell(
+        host,
+        f"""mkfifo /run/may-stop /run/may-start
+        systemctl daemon-reload; systemd-run -q --unit=client {stops_first}
+        discoctl leave; systemctl stop discoagent; systemctl start --no-block discoagent""",
+    )
+    until(lambda: host.property("SubState") == "start-pre", "the agent's start")
+    shell(host, f"systemctl stop --no-block client {FIRST.unit}; echo > /run/may-start")
+    until(lambda: host.property("ActiveState") == "active", "the hook to end")
+    shell(host, f"echo > /run/may-stop; rm {late}; systemctl daemon-reload")
+    until(lambda: not host.check("systemctl", "list-jobs", "--no-legend"), "the stop")
+    assert_stopped_cleanly(host, FIRST)
+    systemctl(host, "start", FIRST)
+    wait_until_passing(host, FIRST)
 
 
 def test_the_reloads_of_render_cancel_no_stop(host):
@@ -288,5 +329,8 @@ def test_a_resolver_boots_and_drains_at_a_shutdown(host):
     wait_until_passing(host, *servers)
     logged = host.check("journalctl", "-o", "cat")
     assert "ordering cycle" not in logged
+    for server in servers:  # once before the reboot, and once by it
+        starts = host.check("journalctl", "-qo", "cat", STARTING, f"UNIT={registering(server)}")
+        assert len(starts.splitlines()) == 2
     assert [logged.count(f"draining {it}\n") for it in instances] == [1, 1, 1]
     assert "more than once" not in logged  # the unit adds no --id to that of REGISTER

@@ -1,11 +1,23 @@
 """Units that are registered without a change of their own files, and the examples of that."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.house.project import ROOT
 from tests.lab.installed import BIN, Installed, installed, program, python
+from tests.lab.registering import (
+    LEAVE,
+    LOSSES,
+    RESTART,
+    STATE,
+    follow_advice,
+    instances,
+    invocations,
+    shell,
+    unit_warnings,
+)
 from tests.lab.waiting import until
 from tests.manual.documents import MANUAL
 
@@ -19,6 +31,9 @@ User=app
 Restart=always
 RestartSec=100ms
 """
+SLEEPER = "[Service]\nExecStart=sleep infinity\n"
+AS_DESCRIBED = {"web": ("passing", 8080), "one": ("passing", None)}
+AS_DESCRIBED |= dict.fromkeys(("cache", "db"), ("passing", None))
 
 
 def listed(host: Installed, service: str) -> list[int]:
@@ -45,15 +60,17 @@ def ends_and_comes_with(host: Installed, unit: str, service: str) -> None:
     until(lambda: listed(host, service) == [], f"{service} to be gone")
 
 
+@pytest.mark.timeout(400)
 def test_a_template_binds_an_entry_to_a_unit() -> None:
     """The unit's file has the registration, which is made with each start of the unit, or as soon
-    as possible.
+    as possible. One story, because each boot takes seconds.
     """
     tree = {
         f"{UNITS}/web.service": SERVER,
-        f"{UNITS}/worker@.service": "[Service]\nExecStart=sleep infinity\n",
+        f"{UNITS}/worker@.service": SLEEPER,
         "/etc/discoagent/units/web.env": "REGISTER=web --port 8080 --tag v2\n",
         "/etc/discoagent/units/worker@1.env": "REGISTER=worker --id one\n",
+        **{f"{UNITS}/{it}.service": SLEEPER for it in ("cache", "db")},
     }
     with installed(tree=tree) as host:
         host.check("systemctl", "start", "discoagent")
@@ -73,6 +90,91 @@ def test_a_template_binds_an_entry_to_a_unit() -> None:
 
         host.check("systemctl", "start", "worker@1", "discoagent-register@worker@1")
         assert [it["id"] for it in host.told("list", "worker")] == ["one"]
+
+        doctor_names_each_service_without_an_instance(host)
+        a_complete_state_restarts_no_unit(host)
+        a_lost_state_restarts_them(host)
+        doctor_is_silent_while_units_restart(host)
+
+
+def doctor_names_each_service_without_an_instance(host):
+    """The link of a whole template hides none of them."""
+    host.write("/etc/discoagent/units/db.env", "REGISTER=db --prot 1\n")
+    host.check("mkdir", f"{UNITS}/worker@.service.wants")
+    link = f"{UNITS}/worker@.service.wants/discoagent-register@worker@.service"
+    host.check("ln", "-s", f"{UNITS}/discoagent-register@.service", link)
+    shell(host, "systemctl start cache db; systemctl enable discoagent-register@cache")
+    assert host.run("systemctl", "enable", "--now", "discoagent-register@db").returncode
+
+    cache, db = unit_warnings(host)
+    assert cache == (
+        "cache.service runs, but has no instance; run `systemctl restart discoagent-register@cache`"
+    )
+    assert "see `journalctl -u discoagent-register@db`, check /etc/discoagent/units/db.env" in db
+    host.path("/etc/discoagent/units/db.env").unlink()
+    for warning in (cache, db):
+        follow_advice(host, warning)
+    assert (instances(host), unit_warnings(host)) == (AS_DESCRIBED, [])
+
+
+def a_complete_state_restarts_no_unit(host):
+    """So each change of an instance lasts."""
+    shell(host, "discoctl update web --port 81; discoctl drain one; discoctl maint on cache")
+    shell(host, "discoctl deregister db")
+    changed = {"web": ("passing", 81), "one": ("draining", None), "cache": ("maint", None)}
+    before = invocations(host)
+
+    def assert_nothing_is_undone():
+        until(lambda: instances(host), "the instances")
+        assert (invocations(host), instances(host)) == (before, changed)
+
+    for script in (RESTART, f"hostname renamed; {RESTART}"):
+        shell(host, script)
+        assert_nothing_is_undone()
+
+    killed = main_pid(host, "discoagent")
+    host.check("kill", "-KILL", str(killed))
+    until(lambda: main_pid(host, "discoagent") not in (0, killed), "another agent")
+    assert_nothing_is_undone()
+
+    shell(host, f"systemctl stop discoagent; chmod 0 {STATE}/agent.db; {RESTART}")
+    assert host.told("status")["state_unread"]
+    assert "has no instance" not in host.ctl("doctor").stdout
+    host.check("chmod", "600", f"{STATE}/agent.db")
+    assert_nothing_is_undone()
+
+
+def a_lost_state_restarts_them(host):
+    for loss, script in LOSSES.items():
+        before = invocations(host)
+        shell(host, script)
+        assert invocations(host) != before, loss
+        assert instances(host) == AS_DESCRIBED, loss
+
+    # The first agent has written a complete state, but is killed before the hook.
+    drop_in = f"{UNITS}/discoagent.service.d"
+    host.check("mkdir", drop_in)
+    host.write(f"{drop_in}/no-hook.conf", "[Service]\nExecStartPost=\n")
+    shell(host, f"systemctl daemon-reload; {LEAVE}; rm -r {drop_in}; systemctl daemon-reload")
+    assert instances(host) == {}
+    host.check("kill", "-KILL", str(main_pid(host, "discoagent")))
+    until(lambda: instances(host) == AS_DESCRIBED, "the instances after a crash")
+
+    # An agent outside our unit leaves nothing for the next start of that unit.
+    before = invocations(host)
+    by_hand = "--socket /run/other.sock --bind 127.0.0.1:0 --state-dir /run/other"
+    shell(host, f"systemd-run -q --unit=other -p Type=notify {BIN}/discoagent {by_hand}; {RESTART}")
+    assert invocations(host) == before
+
+
+def doctor_is_silent_while_units_restart(host):
+    host.write("/etc/discoagent/units/cache.env", "DRAIN=500ms\n")
+    restarts = "for it in 1 2 3; do systemctl restart web cache db; systemctl kill web; done"
+    with ThreadPoolExecutor() as pool:
+        restarting = pool.submit(shell, host, restarts)
+        while not restarting.done():
+            assert unit_warnings(host) == []
+        restarting.result()
 
 
 # What is typed after --meta, and the value that it gives.

@@ -8,7 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.system.systemd import STATUS_INTERVAL, Manager, address, message, watchdog_limit
+from discoagent.system.systemd import (
+    FRESH_START_FILE,
+    STATUS_INTERVAL,
+    Manager,
+    address,
+    message,
+    watchdog_limit,
+)
 from tests.agent.notified import Listener
 
 US = 1_000_000
@@ -179,3 +186,14 @@ def test_without_a_file_descriptor(listener: Listener, manage: Manage) -> None:
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
     assert listener.heard() == ["WATCHDOG=1"]
+
+
+def test_only_the_unit_s_variable_asks_for_the_marker_of_a_fresh_start(tmp_path: Path) -> None:
+    marker = tmp_path / "fresh-start"
+    Manager({"RUNTIME_DIRECTORY": str(tmp_path)}).mark_fresh_start()
+    Manager({FRESH_START_FILE: str(tmp_path / "missing" / "file")}).mark_fresh_start()
+    assert list(tmp_path.iterdir()) == []
+
+    environ = {FRESH_START_FILE: str(marker)}
+    Manager(environ).mark_fresh_start()
+    assert (marker.exists(), environ) == (True, {})

@@ -149,6 +149,11 @@ def outlasts_leaving(row: StoredEntry) -> bool:
     return row.ttl_ms is None and credentials.process_of(row.owner) is None
 
 
+def is_of_boot(rows: Iterable[StoredEntry], boot: int) -> bool:
+    """Return whether rows were stored in this boot, and not by a leave. Up to 0.6.0 any may be."""
+    return any(row.boot in (None, boot) for row in rows if row.key == MEMBER_KEY)
+
+
 def boot_of(own: Chain) -> int:
     """Return a hash that identifies this boot of the host."""
     assert own.record is not None

@@ -16,6 +16,7 @@ from discoagent.api.socket_path import (
 )
 from discoagent.cli import output, programs
 from discoagent.cli.command import GlobalOptions, subcommand
+from discoagent.cli.unlisted_units import examine_units
 from discoagent.cli.views import Column, TableView, plain
 from discoagent.client._sync.client import Disco
 from discoagent.client.calls import Diagnosis
@@ -70,17 +71,18 @@ def _diagnoses(options: GlobalOptions) -> list[Diagnosis]:
             path or client_paths(options.socket)[0]
         ) == f"{SYSTEM_DIRECTORY}/{SOCKET_NAME}"
         verdict = thread.submit(_check_units) if is_of_unit and os.geteuid() == 0 else None
-        found += [] if path is None else _examined(options)
+        found += [] if path is None else _examined(options, is_of_unit=is_of_unit)
     return found if verdict is None else _with_verdict(found, verdict.result())
 
 
-def _examined(options: GlobalOptions) -> list[Diagnosis]:
+def _examined(options: GlobalOptions, *, is_of_unit: bool) -> list[Diagnosis]:
     with options.disco() as disco:
         try:
-            return [*_own_version(disco), *disco.examine()]
+            found = [*_own_version(disco), *disco.examine()]
         except DiscoError as error:
             advice = "see `systemctl status discoagent`, and its log: `journalctl -u discoagent`"
             return [Diagnosis("agent", "problem", error.message, advice)]
+        return [*found, *examine_units(disco)] if is_of_unit else found
 
 
 def _check_units() -> Verdict:

@@ -1,0 +1,109 @@
+"""Units that have registered under 0.17.0, as a second host sees them over an upgrade."""
+
+import contextlib
+import json
+import shutil
+import time
+
+import pytest
+
+from discoagent import __version__
+from tests.agent.restarting import Witness
+from tests.lab import netlab
+from tests.lab.documented import CLONES, bare_host, block, blocks
+from tests.lab.fleet import SOCKET
+from tests.lab.installed import installed
+from tests.lab.packages import AS_A_SERVER, INSTALL, SET_UP, built, packaged_host
+from tests.lab.registering import CONFIG, LOSSES, RESTART, invocations, unit_warnings
+from tests.lab.test_service_package import COMPATIBILITY, KEY, UNITS, Peer
+from tests.lab.test_service_upgrade import ROLLBACK, UPGRADE
+from tests.lab.waiting import until
+from tests.manual.documents import README
+from tests.package.building import build
+from tests.releases.known import RELEASES, checkout
+
+pytestmark = [pytest.mark.lab, pytest.mark.soak, pytest.mark.timeout(900)]
+
+(FORMER,) = (it for it in RELEASES if it.version == "0.17.0")
+SERVICES = ("cache", "db", "web")
+HEALED = dict.fromkeys(SERVICES, "passing")
+
+
+@contextlib.contextmanager
+def with_the_package(lab, tmp_path, tmp_path_factory):
+    """Yield a host of the former release, and the commands that upgrade it and roll it back."""
+    packages = built(tmp_path_factory)
+    shutil.copytree(build(checkout(FORMER, tmp_path)).parent, packages / str(FORMER))
+    upgrade, _, rollback = blocks(COMPATIBILITY, "Upgrade")
+    rollback = rollback.replace("VERSION", FORMER.version)
+    with packaged_host(packages, lab) as host:
+        host.do(f"{INSTALL}\n{SET_UP}", f"{CLONES}/{FORMER}")
+        yield host, f"cd {CLONES}/first\n{upgrade}", f"cd {CLONES}/{FORMER}\n{rollback}"
+
+
+@contextlib.contextmanager
+def with_pip(lab, tmp_path, _):
+    checkout(FORMER, tmp_path)
+    with bare_host(tmp_path, lab.command(1, [])) as host:
+        host.do(AS_A_SERVER)
+        host.do(block(README, "On your hosts", 2), f"{CLONES}/{FORMER}")
+        yield host, f"cd {CLONES}/today\n{UPGRADE}", f"cd {CLONES}/{FORMER}\n{ROLLBACK}"
+
+
+def seen(other, node):
+    found = other.lines(other.ctl("list", *SERVICES, "--all", "--node", node, "-o", "jsonl"))
+    return {it["service"]: it["state"] for it in found}
+
+
+@pytest.mark.parametrize("installation", [with_the_package, with_pip], ids=["package", "pip"])
+def test_an_upgrade_undoes_nothing_and_the_units_then_heal(
+    installation, tmp_path, tmp_path_factory
+):
+    with (
+        netlab.NetLab(2) as lab,
+        installation(lab, tmp_path, tmp_path_factory) as (host, upgrade, rollback),
+    ):
+        for name in SERVICES:
+            host.write(f"{UNITS}/{name}.service", "[Service]\nExecStart=sleep infinity\n")
+            host.do(f"systemctl start {name}; systemctl enable --now discoagent-register@{name}")
+        host.do(f"mkdir -p {CONFIG}; discoctl maint on db")
+        config = f'bind = "{lab.ipv4(2)}:7800"\njoin = ["{lab.ipv4(1)}:7800"]\n'
+        config += f'node = "second"\nkey_file = "{KEY}"\n'
+        tree = {KEY: host.path(KEY).read_text()}
+        with installed(config=config, tree=tree, within=lab.command(2, [])) as other:
+            other.check("systemctl", "start", "discoagent")
+            changing_the_release_undoes_nothing(host, other, upgrade, rollback)
+            each_loss_heals(host, other, upgrade)
+
+
+def status(host):
+    return json.loads(host.do("discoctl status -o json"))
+
+
+def changing_the_release_undoes_nothing(host, other, upgrade, rollback):
+    node, before = status(host)["node"], invocations(host)
+    expected = {"cache": "passing", "db": "maint", "web": "passing"}
+    until(lambda: seen(other, node) == expected, "the three services")
+    steps = ((upgrade, __version__), (rollback, FORMER.version), (upgrade, __version__))
+    with Witness(str(other.path(SOCKET))) as witness:
+        peer = Peer(host, witness)
+        for commands, version in steps:
+            host.do(commands)
+            peer.saw_nothing()
+            assert (status(host)["version"], invocations(host)) == (version, before)
+            until(lambda: seen(other, node) == expected, "the same states")
+
+
+def each_loss_heals(host, other, upgrade):
+    """In another cluster, only the host itself sees its instances."""
+    host.write(f"{CONFIG}/join.toml", f'join = ["{netlab.NetLab.ipv4(2)}"]\n')
+    reinstall = upgrade.replace("apt-get install", "apt-get reinstall")
+    leaving = f"echo 'leave_on_stop = true' > {CONFIG}/leave.toml; {RESTART}\n{reinstall}"
+    for loss, script in {**LOSSES, "leave_on_stop": leaving}.items():
+        host.do("discoctl maint on db")  # its end shows that the instances are new ones
+        host.do(script)
+        began, now = time.monotonic(), status(host)
+        observer = host if now["cluster"] == "other" else other
+        until(lambda at=observer, node=now["node"]: seen(at, node) == HEALED, loss)
+        print(f"{loss}: {time.monotonic() - began + now['uptime_ms'] / 1000:.1f} s after the start")
+        assert unit_warnings(host) == []
