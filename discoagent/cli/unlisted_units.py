@@ -68,6 +68,6 @@ def _warning(unlisted: _Unlisted) -> Diagnosis:
     registering = shlex.quote(REGISTERING + name)  # an escaped name has backslashes
     advice = f"run `systemctl restart {registering}`"
     if unlisted.has_failed:
-        settings = CONFIG_DIRECTORY / "units" / f"{name}.env"
+        settings = CONFIG_DIRECTORY / "units" / f"{name}.env".replace("\\", "")  # as systemd does
         advice = f"see `journalctl -u {registering}`, check {settings}, and {advice}"
     return Diagnosis("units", "warning", f"{unlisted.unit} runs, but has no instance", advice)

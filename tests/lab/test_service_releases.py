@@ -14,7 +14,7 @@ from tests.lab.documented import CLONES, bare_host, block, blocks
 from tests.lab.fleet import SOCKET
 from tests.lab.installed import installed
 from tests.lab.packages import AS_A_SERVER, INSTALL, SET_UP, built, packaged_host
-from tests.lab.registering import CONFIG, LOSSES, RESTART, invocations, unit_warnings
+from tests.lab.registering import CONFIG, LOSSES, RESTART, invocations, shell
 from tests.lab.test_service_package import COMPATIBILITY, KEY, UNITS, Peer
 from tests.lab.test_service_upgrade import ROLLBACK, UPGRADE
 from tests.lab.waiting import until
@@ -50,8 +50,9 @@ def with_pip(lab, tmp_path, _):
         yield host, f"cd {CLONES}/today\n{UPGRADE}", f"cd {CLONES}/{FORMER}\n{ROLLBACK}"
 
 
-def seen(other, node):
-    found = other.lines(other.ctl("list", *SERVICES, "--all", "--node", node, "-o", "jsonl"))
+def seen(host, node):
+    asked = ("discoctl", "list", *SERVICES, "--all", "--node", node, "-o", "jsonl")
+    found = host.lines(host.run(*asked))
     return {it["service"]: it["state"] for it in found}
 
 
@@ -95,15 +96,18 @@ def changing_the_release_undoes_nothing(host, other, upgrade, rollback):
 
 
 def each_loss_heals(host, other, upgrade):
-    """In another cluster, only the host itself sees its instances."""
-    host.write(f"{CONFIG}/join.toml", f'join = ["{netlab.NetLab.ipv4(2)}"]\n')
+    host.write(f"{CONFIG}/join.toml", f'join = ["{netlab.NetLab.ipv4(2)}:7800"]\n')
     reinstall = upgrade.replace("apt-get install", "apt-get reinstall")
     leaving = f"echo 'leave_on_stop = true' > {CONFIG}/leave.toml; {RESTART}\n{reinstall}"
+    leaving += f"\nrm {CONFIG}/leave.toml; discoctl reload"
     for loss, script in {**LOSSES, "leave_on_stop": leaving}.items():
+        if "former" in loss:  # its stored maintenance would return
+            continue
+        if loss == "a new cluster":
+            shell(other, script)
         host.do("discoctl maint on db")  # its end shows that the instances are new ones
         host.do(script)
         began, now = time.monotonic(), status(host)
-        observer = host if now["cluster"] == "other" else other
-        until(lambda at=observer, node=now["node"]: seen(at, node) == HEALED, loss)
+        until(lambda node=now["node"]: seen(other, node) == HEALED, loss)
         print(f"{loss}: {time.monotonic() - began + now['uptime_ms'] / 1000:.1f} s after the start")
-        assert unit_warnings(host) == []
+        assert "has no instance" not in host.sh("discoctl doctor").stdout
