@@ -9,7 +9,8 @@ from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import TypeVar
 
-from discoagent.mesh.sockets import CURVE_BYTES, TcpConnection
+from discoagent.mesh.sockets import CURVE_BYTES
+from discoagent.mesh.tcp_connections import TcpConnection
 
 BACKLOG_BYTES_MAX = 8 * 1024 * 1024  # of one connection
 BACKLOGS_BYTES_MAX = 32 * 1024 * 1024  # of all incoming connections, and of all outgoing ones

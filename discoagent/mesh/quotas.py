@@ -19,7 +19,7 @@ from collections.abc import Callable, Container
 from typing import NamedTuple
 
 from discoagent.core.limits import PEER_CONNECTIONS_MAX, PEER_CONNECTIONS_PER_ADDRESS_MAX
-from discoagent.mesh.sockets import TcpConnection, borrowed, peer_of, round_trip
+from discoagent.mesh.tcp_connections import TcpConnection, borrowed, peer_of, round_trip
 from discoagent.quota import Quota
 from discoagent.system.troubles import Troubles
 

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from discoagent.mesh.inflow import HEADER_BYTES
-from discoagent.mesh.sockets import CURVE_BYTES, TcpConnection, borrowed, descriptors
+from discoagent.mesh.sockets import CURVE_BYTES
+from discoagent.mesh.tcp_connections import TcpConnection, borrowed, descriptors
 
 Address = tuple[str, int]
 ARRIVING_BYTES = 4096  # more than a handshake and some small answers

@@ -20,7 +20,8 @@ from typing import NamedTuple
 
 from discoagent.core.limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX
 from discoagent.mesh.inflow import BACKLOGS_BYTES_MAX, HANDSHAKE_BYTES, HEADER_BYTES
-from discoagent.mesh.sockets import CURVE_BYTES, TcpConnection, cookie_of
+from discoagent.mesh.sockets import CURVE_BYTES
+from discoagent.mesh.tcp_connections import TcpConnection, cookie_of
 
 SLACK_BYTES = 64 * 1024  # libzmq decodes 8 KiB at a time
 GROWTH_BYTES = 2 * 1024 * 1024  # of the agent's memory, from one count to the next

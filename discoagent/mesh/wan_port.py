@@ -27,12 +27,10 @@ from discoagent.mesh.sockets import (
     LINK_DOWN,
     Drain,
     Monitor,
-    TcpConnection,
-    descriptor_of,
     new_wan_router,
-    peer_of,
     send_routed,
 )
+from discoagent.mesh.tcp_connections import TcpConnection, descriptor_of, peer_of
 from discoagent.mesh.turns import Turns
 from discoagent.mesh.wan_faults import INVALID, OTHER_KEY, remedy_for
 from discoagent.model.cluster_key import ClusterKey

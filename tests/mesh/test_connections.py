@@ -2,7 +2,7 @@
 
 import os
 
-from discoagent.mesh.sockets import TcpConnection
+from discoagent.mesh.tcp_connections import TcpConnection
 
 
 def test_the_number_belongs_to_another_kind_of_file() -> None:

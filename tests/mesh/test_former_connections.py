@@ -3,7 +3,8 @@
 import socket
 
 from discoagent.core.entry import ReplicaId
-from discoagent.mesh.sockets import descriptors, peer_of, routing_id
+from discoagent.mesh.sockets import routing_id
+from discoagent.mesh.tcp_connections import descriptors, peer_of
 from discoagent.wire.codec import encode
 from tests.mesh.peers import Peer, greet, hello, part, peers
 from tests.waiting import until

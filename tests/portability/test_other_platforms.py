@@ -11,7 +11,7 @@ import pytest
 from discoagent import Disco
 from discoagent.api import socket_path
 from discoagent.errors import TimeoutExpired
-from discoagent.mesh.sockets import TcpConnection
+from discoagent.mesh.tcp_connections import TcpConnection
 from tests.agent.harness import FRESH, Cluster, scratch_directory, start_agent
 from tests.agent.programs import short_tcp_info
 from tests.agent.users import as_user
