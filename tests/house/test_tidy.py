@@ -32,7 +32,7 @@ def test_documents_refer_to_functions_that_exist() -> None:
 
 
 def test_documents_refer_to_paths_that_exist() -> None:
-    documents = (*ROOT.glob("*.md"), *PACKAGE.rglob("*.md"), *ROOT.glob("tests/*/README.md"))
+    documents = (*ROOT.glob("*.md"), *PACKAGE.rglob("*.md"), *ROOT.glob("tests/**/README.md"))
     missing = [
         f"{shown(document)}: {path}"
         for document in documents

@@ -1,4 +1,4 @@
-"""Docker with its own network, mounts, pids and storage. CONTRIBUTING.md says how to get it."""
+"""Docker with its own network, mounts, pids and storage. README.md says how to get it."""
 
 import json
 import shutil

@@ -1,4 +1,4 @@
-"""A real Kubernetes of one node, in an enclosure. CONTRIBUTING.md says how to get its programs."""
+"""A real Kubernetes of one node, in an enclosure. README.md says how to get its programs."""
 
 import hashlib
 import io

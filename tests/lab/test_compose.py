@@ -1,4 +1,4 @@
-"""The image and the Compose example, by the guide's commands. CONTRIBUTING.md has their needs."""
+"""The image and the Compose example, by the guide's commands. README.md has their needs."""
 
 import re
 import shutil

@@ -17,7 +17,7 @@ from tests.manual.documents import BLOCK, MANUAL, README, WRITTEN
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]*))?\)")
 # In backquotes with any target, or elsewhere with a section. Capitals are placeholders.
 NAMED = re.compile(r"`discoctl\s+manual\s+([a-z.-]+)`|discoctl\s+manual\s+('?[a-z.-]+#[\w-]+'?)")
-ALL = sorted({*ROOT.glob("*.md"), *PACKAGE.rglob("*.md"), *(ROOT / "tests").glob("*/README.md")})
+ALL = sorted({*ROOT.glob("*.md"), *PACKAGE.rglob("*.md"), *(ROOT / "tests").rglob("README.md")})
 
 
 def prose(path):
