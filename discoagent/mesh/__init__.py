@@ -17,6 +17,8 @@ wan          the sockets between gateways, with `wan_link`, `wan_port` and `wan_
 
 A reason to drop an incoming message belongs to the reader of its socket: `Router._admit`,
 `Subscriber.drain` or `Transport._take_answer`. The gateways have their own readers and counters.
+A new reason to refuse a peer also needs `PeerConnections.accepted` in `quotas`: with a key, the PUB
+does not ask the `Authenticator`.
 
 The limits are in `backlog`, `inflow`, `quotas`, `repeats`, `turns` and `unfinished`, and the gauges
 in `lag` and `traffic`.

@@ -122,8 +122,11 @@ def _public(secret: bytes) -> bytes:
 class Authenticator(Thread):
     """The ZAP handler of a context: admits each peer, and names it by its public key.
 
-    Each new connection waits for its answer. It has a thread of its own, because the event loop of
-    a busy agent would answer late. Its peers would connect again, and make each other busier.
+    Each new connection to a ROUTER waits for its answer. A PUB with a key does not ask it (see
+    `serve`), so a refusal here does not stop heartbeats.
+
+    It has a thread of its own, because the event loop of a busy agent would answer late. Its peers
+    would connect again, and make each other busier.
     """
 
     def __init__(

@@ -101,7 +101,13 @@ class Store(Reading):
         self._on_written = on_written
         self._on_returned = on_returned
         super().__init__()
-        self._changed = threading.Condition()  # of `_queue`, `_written`, `_on_retried`, `_closing`
+        # This lock guards each change of `_queue`, `_written`, `last_event`, `_on_retried`,
+        # `_closing` and `_next_ledger`; `_using` guards that of `_db`. The other fields that both
+        # threads use have no lock: each changes by one assignment, and its reader must tolerate
+        # the former value. The loop assigns `_life`, `_ledger` and `_insecure`, and the writer
+        # `trouble`. The writer sets `_awaits_entries`, `_misplaced` and `_retry`; the loop only
+        # resets them. What must change together belongs under the lock.
+        self._changed = threading.Condition()
         self._queue: list[Batch] = []
         self._written = 0
         self._on_retried: list[Callable[[], None]] = []
