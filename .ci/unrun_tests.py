@@ -8,11 +8,11 @@ provide, LISTING is pytest's list of all tests, and each REPORT is a JUnit file.
 
 import re
 import sys
-from xml.etree import ElementTree
+from xml.etree import ElementTree as ET
 
 labs, left_out, listing, *reports = sys.argv[1:]
 ran, skipped = set(), {}
-for case in (it for path in reports for it in ElementTree.parse(path).iter("testcase")):
+for case in (it for path in reports for it in ET.parse(path).iter("testcase")):
     name = f"{case.get('classname')}::{case.get('name')}"
     if (skip := case.find("skipped")) is None:
         ran.add(name)
