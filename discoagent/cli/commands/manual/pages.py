@@ -58,6 +58,7 @@ _RENAMED = {
     "containers#what-was-not-run": "containers-reference#test-coverage",
     "datacenters#ask-another-datacenter": "datacenters#query-another-datacenter",
     "services#without-a-change-to-the-unit": "services#the-unit-of-a-package",
+    "services-reference#a-drop-in-that-registers": "compatibility#a-drop-in-that-registers",
     "kubernetes#what-was-not-run": "kubernetes#test-coverage",
     "http#requests": "presence-reference#requests",
     "http#what-the-server-sends": "presence-reference#what-the-server-sends",
