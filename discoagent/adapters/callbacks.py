@@ -13,14 +13,13 @@ T = TypeVar("T")
 
 
 async def in_own_task(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
-    """Await a function in a new task, and adopt the context variables that it sets."""
+    """Await a function in a new task. If it returns, adopt the context variables that it set."""
 
     async def call() -> T:
         return await function(*arguments)
 
     context = copy_context()
-    try:
-        return await asyncio.create_task(call(), context=context)
-    finally:
-        for variable, value in context.items():
-            variable.set(value)
+    result = await asyncio.create_task(call(), context=context)
+    for variable, value in context.items():
+        variable.set(value)
+    return result
