@@ -8,8 +8,8 @@ links        `Link` keeps the DEALER to one peer connected; its state is in `lin
 key_offer    `KeyOffer` chooses the key that a link offers
 host_name    `HostName` chooses the address that a link dials
 intake       `Inlet` reads one socket within limits; `Intake` counts the transport's drops
-sockets      the fixed options of every socket, its reader and its monitor
-tcp_connections  what the kernel knows of the connections behind those sockets
+sockets      the fixed options of every socket, its reader and its monitor;
+             `tcp_connections` asks the kernel about the connections behind them
 curve        encryption, and access to the cluster
 listeners    the listening ports
 dialling     plain connections that show why a peer is silent; `screening` uses them after a crash
