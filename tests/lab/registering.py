@@ -35,9 +35,13 @@ def instances(host):
     return {it["id"]: (it["state"], it["port"]) for it in found}
 
 
+def wait_for_jobs(host):
+    until(lambda: not host.check("systemctl", "list-jobs", "--no-legend"), "all jobs to end")
+
+
 def invocations(host):
     """Return the ids of the registering units' runs, once systemd has no jobs left."""
-    until(lambda: not host.check("systemctl", "list-jobs", "--no-legend"), "all jobs to end")
+    wait_for_jobs(host)
     return host.check("systemctl", "show", "--property=Id,InvocationID", "discoagent-register@*")
 
 

@@ -10,7 +10,7 @@ from tests.agent.restarting import Witness, told
 from tests.lab.documented import block
 from tests.lab.hosts import SOCKET
 from tests.lab.installed import DROP_IN, installed, program, python
-from tests.lab.registering import LEAVE, follow_advice, shell, unit_warnings
+from tests.lab.registering import LEAVE, follow_advice, shell, unit_warnings, wait_for_jobs
 from tests.lab.test_service_boot import STARTING
 from tests.lab.test_service_units import UNITS, listed, main_pid
 from tests.lab.waiting import until
@@ -252,7 +252,7 @@ def a_fresh_start_cancels_no_stop(host):
     host.check("systemctl", "stop", "--no-block", FIRST.unit)
     until(lambda: states(host) == {("web", FIRST.port): "draining"}, "the drain")
     shell(host, LEAVE)
-    until(lambda: not host.check("systemctl", "list-jobs", "--no-legend"), "the stop")
+    wait_for_jobs(host)
     assert_stopped_cleanly(host, FIRST)
     systemctl(host, "start", FIRST)
     wait_until_passing(host, FIRST)
@@ -272,7 +272,7 @@ def a_fresh_start_cancels_no_stop(host):
     shell(host, f"systemctl stop --no-block client {FIRST.unit}; echo > /run/may-start")
     until(lambda: host.property("ActiveState") == "active", "the hook to end")
     shell(host, f"echo > /run/may-stop; rm {late}; systemctl daemon-reload")
-    until(lambda: not host.check("systemctl", "list-jobs", "--no-legend"), "the stop")
+    wait_for_jobs(host)
     assert_stopped_cleanly(host, FIRST)
     systemctl(host, "start", FIRST)
     wait_until_passing(host, FIRST)
