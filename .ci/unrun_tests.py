@@ -18,17 +18,14 @@ for case in (it for path in reports for it in ET.parse(path).iter("testcase")):
         ran.add(name)
     else:
         skipped[name] = skip.get("message")
-selected = {
-    name.partition("[")[0] for name in (*ran, *skipped)
-}  # a case may be named after the user
+# Without the cases, because one may be named after the user.
+selected = {name.partition("[")[0] for name in (*ran, *skipped)}
 with open(listing, encoding="utf-8") as lines:
-    for path, within, function in re.findall(
-        r"(?m)^(tests/\S+?)[.]py(::\w+)?::(\w+)", lines.read()
-    ):
-        if (
-            name := f"{path.replace('/', '.')}{within.replace('::', '.')}::{function}"
-        ) not in selected:
-            skipped[name] = "no step selects it"
+    listed = re.findall(r"(?m)^(tests/\S+?)[.]py(::\w+)?::(\w+)", lines.read())
+for path, within, function in listed:
+    name = f"{path.replace('/', '.')}{within.replace('::', '.')}::{function}"
+    if name not in selected:
+        skipped[name] = "no step selects it"
 never = sorted(skipped.keys() - ran)
 
 
