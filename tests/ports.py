@@ -9,11 +9,13 @@ import os
 import random
 import socket
 import threading
+from collections import deque
 from collections.abc import Iterator
 
 BLOCK_SIZE = 100
 BLOCKS = range(10_000, 18_000, BLOCK_SIZE)
 
+claims: deque[int] = deque()  # the descriptors that hold the last two blocks
 _lock = threading.Lock()
 
 
@@ -31,15 +33,14 @@ def free_address() -> str:
 def _claimed_ports() -> Iterator[int]:
     """Yield every second port of one block after another.
 
-    The previous block stays claimed, because a test may still restart a program there. So the
-    number of open files is constant, which the checks for leaks need.
+    The previous block stays claimed, because a test may still restart a program there.
     """
-    previous, _ = _claim_block()
     while True:
         claim, first = _claim_block()
+        claims.append(claim)
         yield from range(first + 2, first + BLOCK_SIZE, 2)
-        os.close(previous)
-        previous = claim
+        if len(claims) > 1:
+            os.close(claims.popleft())
 
 
 def _claim_block() -> tuple[int, int]:

@@ -1,7 +1,5 @@
 """The life of the thread that maintains a client's registrations."""
 
-import os
-import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -9,15 +7,12 @@ import pytest
 from discoagent.client import Disco
 from discoagent.client._sync import keeper
 from tests.agent.harness import AgentProcess
+from tests.leaks import keepers, open_files
 from tests.waiting import DEADLINE, wait_until
 
 
-def keepers() -> set[threading.Thread]:
-    return {it for it in threading.enumerate() if it.name == "discoagent-keeper"}
-
-
 def test_clients_that_are_never_closed_leave_nothing(agent: AgentProcess) -> None:
-    threads, descriptors = keepers(), len(os.listdir("/proc/self/fd"))
+    threads, descriptors = keepers(), open_files()
     for _ in range(3):
         with (
             Disco(agent.socket, timeout=DEADLINE).register("job"),
@@ -26,7 +21,7 @@ def test_clients_that_are_never_closed_leave_nothing(agent: AgentProcess) -> Non
             assert keepers() - threads
 
     wait_until(lambda: keepers() <= threads)
-    wait_until(lambda: len(os.listdir("/proc/self/fd")) <= descriptors)
+    wait_until(lambda: open_files() <= descriptors)
 
 
 def test_the_thread_ends_and_returns(agent: AgentProcess, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,6 +17,7 @@ from discoagent.model.instance import Event
 from tests.agent.harness import Cluster
 from tests.agent.programs.small_batches import ROOM
 from tests.client.blocking import Connect
+from tests.leaks import keepers
 from tests.waiting import DEADLINE, wait_until
 
 
@@ -230,6 +231,7 @@ def test_a_client_that_is_closed_while_the_agent_is_away_leaves_nothing(
     cluster: Cluster, disco: Disco
 ) -> None:
     """The agent has restored the entries, as the process runs; another client is not touched."""
+    before = keepers()
     with Disco(cluster["a"].socket, timeout=DEADLINE) as closed:
         closed.register("s", id="process")
         closed.register("s", id="lease", ttl="60s")
@@ -239,14 +241,9 @@ def test_a_client_that_is_closed_while_the_agent_is_away_leaves_nothing(
     cluster.start("a")
     disco.register("s", id="anew", port=5)
 
-    wait_until(lambda: keepers() == 1)
+    wait_until(lambda: len(keepers() - before) == 1)
 
     assert ids(disco, "s") == {"kept", "anew"}
-
-
-def keepers() -> int:
-    """Return the number of clients with calls to make in the background."""
-    return [thread.name for thread in threading.enumerate()].count("discoagent-keeper")
 
 
 TENANT = """

@@ -22,6 +22,7 @@ from tests.agent.harness import AgentProcess
 from tests.client.clock import Clock
 from tests.client.specimens import row
 from tests.client.stub import SHORT, Reply, Stub, friendly
+from tests.leaks import keepers
 from tests.waiting import DEADLINE, until, wait_until
 
 T = TypeVar("T")
@@ -151,11 +152,12 @@ def test_closing_that_is_cancelled_leaves_it_to_a_thread(path: str) -> None:
         closing.cancel()
         await asyncio.wait({closing})
 
+    before = keepers()
     with Stub(path, handler) as stub:
         run(story(stub))
     with Stub(path, friendly) as back:
         back.wait_for("deregister")
-        wait_until(lambda: "discoagent-keeper" not in {it.name for it in threading.enumerate()})
+        wait_until(lambda: keepers() <= before)
 
 
 # -- watches ---------------------------------------------------------------------------------------

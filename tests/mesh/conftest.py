@@ -1,22 +1,22 @@
 """Every test here opens sockets: none may be left."""
 
-import os
 from collections.abc import Iterator
 
 import pytest
 
+from tests.leaks import open_files
 from tests.mesh import peers
 from tests.waiting import DEADLINE
 
 
 @pytest.fixture(autouse=True)
 def no_descriptor_is_left() -> Iterator[None]:
-    """Fail a test after which more descriptors are open than before."""
-    before = len(os.listdir("/proc/self/fd"))
+    """Fail a test that leaves a new descriptor open."""
+    before = open_files()
     yield
     for peer in list(peers.OPEN):  # of a test that failed before it could close them
         peer.close()
-    assert len(os.listdir("/proc/self/fd")) <= before
+    assert open_files() <= before
 
 
 @pytest.fixture(autouse=True)
