@@ -1,6 +1,7 @@
 """Lists and watches with a filter: what they show, and what is refused."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -13,7 +14,7 @@ from discoagent.agent.local_api.operations import parse_call
 from discoagent.agent.local_api.queries import Name, Scope, meant
 from discoagent.api.rules import Target
 from discoagent.core import index
-from discoagent.core.effects import EntryEvent, EventKind
+from discoagent.core.effects import EntryEvent, EventKind, NodeState
 from discoagent.core.entry import Cause, Entry, Kind
 from discoagent.errors import InvalidRequest, NoInstance
 from discoagent.model import filters
@@ -296,3 +297,21 @@ def test_replayed_events_give_the_filtered_list(
                 seen[key] = told.entry
 
     assert seen == {key: it for key, it in there.items() if scope.shows("a", it)}
+
+
+def test_the_version_of_the_members_rises_with_a_state_but_not_with_a_time(monkeypatch):
+    """With real agents another field usually changes too, which would hide an ignored state."""
+
+    async def story(world):
+        (view,) = world.driver.members()
+
+        def version_with(**changes):
+            monkeypatch.setattr(world.driver, "members", lambda: [replace(view, **changes)])
+            world.queries.counts()
+            return world.queries.members_version
+
+        first = version_with()
+        assert version_with(heard=5.0) == first
+        assert first < version_with(state=NodeState.SUSPECT) < version_with(state=NodeState.ALIVE)
+
+    in_world(story)
