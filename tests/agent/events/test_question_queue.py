@@ -50,7 +50,7 @@ class Agent:
     def close(self, connection):
         self._replies.closed.add(connection)
 
-    async def call(self, name, *, timeout=TIMEOUT, closes=False, **options):
+    async def call(self, name, *, timeout=TIMEOUT, closes=False, **options):  # noqa: ASYNC109
         """Ask and wait as a client does. `closes`: it has a connection for this call alone."""
         connection = object() if closes else b"shared"
         answered = self.ask(name, timeout=timeout, connection=connection, **options)
