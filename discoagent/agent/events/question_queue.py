@@ -1,8 +1,8 @@
 """The order in which one user's questions to the event log are answered.
 
-Questions keep their order until one is overdue, which means that its client has probably timed out.
-The oldest of the others is then about to time out too. Answering it would make every answer of an
-overload late, and the retries would keep the queue long. So that turn takes the newest question.
+Questions keep their order until a client times out: its question is overdue, or its connection has
+closed. The oldest of the others is then about to time out too. Answering it would make every answer
+of an overload late, and the retries would keep the queue long. So that turn takes the newest.
 """
 
 from collections import deque
@@ -37,7 +37,7 @@ class QuestionQueue(Generic[Q]):
         self._timely.append((deadline, question))
 
     def take(self, now: float, is_wanted: Callable[[Q], bool]) -> Q | None:
-        """Remove and return the next wanted question, and drop the unwanted ones before it."""
+        """Remove and return the next wanted question, and drop unwanted ones on the way."""
         self._set_aside_overdue(now)
         pop = self._timely.pop if self._has_timeout else self._timely.popleft
         self._has_timeout = False
@@ -47,6 +47,7 @@ class QuestionQueue(Generic[Q]):
             if is_wanted(question):
                 self._taken_deadline = deadline
                 return question
+            pop = self._timely.pop  # its client has given up sooner than assumed
         # The timeout is only assumed, so these clients may still be waiting.
         while self._overdue:
             question = self._overdue.popleft()

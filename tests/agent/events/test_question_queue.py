@@ -198,6 +198,29 @@ def test_an_overload_with_retries_ends(run, closes, gap):
     run(story)
 
 
+@pytest.mark.parametrize("announced", [0.2, PATIENT, None])
+def test_an_overload_ends_if_clients_close_before_they_are_overdue(run, announced):
+    """Such as commands under `timeout 0.2`. The agent learns of a timeout only by the close."""
+    workers, limit = 30, 0.2
+    attempts = round(2 * workers * CHEAP / limit)
+
+    async def story(agent):
+        async def worker(name):
+            await asyncio.sleep(name * limit / workers)
+            for _ in range(attempts):
+                connection = object()
+                answered = agent.ask(name, timeout=announced, connection=connection)
+                await asyncio.sleep(limit)
+                agent.close(connection)
+                if answered.is_set():
+                    return Counter(["answer"])
+            return Counter(["gave up"])
+
+        assert await outcomes(map(worker, range(workers))) == {"answer": workers}
+
+    run(story)
+
+
 def test_expensive_questions_do_not_starve_cheap_ones(run):
     async def story(agent):
         expensive = agent.repeat(20, "expensive", cost=1.5, timeout=PATIENT)
