@@ -1,6 +1,7 @@
 """Lets the time of an event loop pass at once: by a jump, or whenever the loop is idle."""
 
 import asyncio
+import math
 import selectors
 
 import pytest
@@ -30,11 +31,20 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         self.now = 1_000.0
+        self.runs_until = math.inf
         super().__init__(_Timeless(self))
 
     def time(self) -> float:
         """Return the virtual time."""
         return self.now
+
+    def run_for(self, seconds: float) -> None:
+        """Run until so much time has passed, and nothing is left to do at that time."""
+        self.runs_until = self.now + seconds
+        try:
+            self.run_forever()
+        finally:
+            self.runs_until = math.inf
 
     async def shutdown_default_executor(self, *_: object) -> None:
         """Ignore the timeout of newer Pythons, which would expire at once on this clock."""
@@ -49,6 +59,12 @@ class _Timeless(selectors.DefaultSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Return what is ready; if that is nothing, the time is over."""
         found = super().select(0)
-        if not found and timeout is not None and timeout > 0:
-            self._loop.now += timeout
+        if found or timeout == 0:
+            return found
+        loop = self._loop
+        if loop.now + (timeout or math.inf) > loop.runs_until:
+            loop.now = loop.runs_until
+            loop.stop()
+        elif timeout is not None:
+            loop.now += timeout
         return found

@@ -1,0 +1,202 @@
+"""Random changes of an agent's state by its local API, above all those that cause no event."""
+
+import contextlib
+
+from discoagent.errors import Conflict, NoInstance
+from discoagent.model.instance import Body
+from tests.agent.local_world import a_process, end
+
+IDS = ("1", "2", "3")
+WORDS = ("pass", "pass", "warn", "fail")
+
+
+class Clients:
+    """The applications and the operator of one host. `note` gets a line for each request."""
+
+    def __init__(self, agent, rng, note):
+        self._agent, self._rng, self._note = agent, rng, note
+        self._registered = {}  # by id: the arguments of the last registration, and its answer
+        self._tracked = {}  # the same for presence metas
+        self._processes = contextlib.ExitStack()
+        self._child = None  # owns some instances
+
+    def close(self):
+        self._processes.close()
+
+    def change(self):
+        """Make one random change."""
+        weights = {
+            self._register: 5,
+            self._repeat_registration: 4,
+            self._renew: 2,
+            self._update: 4,
+            self._report: 2,
+            self._change_check: 1,
+            self._deregister: 1,
+            self._maint: 2,
+            self._drain: 2,
+            self._track: 1,
+            self._repeat_track: 1,
+            self._retrack: 1,
+            self._untrack: 0.5,
+            self._change_node: 3,
+            self.end_process: 0.5,
+        }
+        self._rng.choices(list(weights), list(weights.values()))[0]()
+
+    def restore(self, ids):
+        """Repeat these registrations as the library does after a restart of the agent."""
+        for instance in ids:
+            arguments, body = self._registered[instance]
+            last_answer = {"ref": body.ref, "registered_ms": body.registered_ms}
+            self._ask("register", **arguments | last_answer | {"updated_ms": body.updated_ms})
+
+    def held(self):
+        """Return the ids that a client would restore: of leases and of running processes."""
+        lifetimes = {key: arguments["lifetime"] for key, (arguments, _) in self._registered.items()}
+        return [key for key, it in lifetimes.items() if it == ["process"] or it[0] == "lease"]
+
+    def end_process(self):
+        """End the child process, and return its pid; None if there is none."""
+        child, self._child = self._child, None
+        if child is None:
+            return None
+        self._note(f"{self._agent.node}: the child process ends")
+        end(child)
+        return child.pid
+
+    def _ask(self, operation, **arguments):
+        """Return the result; None if a random request does not fit the state."""
+        self._note(f"{self._agent.node}: {operation} {arguments}")
+        try:
+            return self._agent.ask(operation, **arguments)
+        except (Conflict, NoInstance) as error:
+            self._note(f"  refused: {error}")
+            return None
+
+    def _own(self):
+        """Return the bodies of the node's instances by id."""
+        entries = self._agent.incarnation.registry._entries.services()
+        return {it.id: Body.unpack(it.body) for it in entries}
+
+    def _ask_for_instance(self, operation, fits=lambda _: True, **arguments):
+        if found := sorted(key for key, body in self._own().items() if fits(body)):
+            self._ask(operation, id=f"web/{self._rng.choice(found)}", **arguments)
+
+    def _lifetime(self):
+        lease = ["lease", self._rng.choice((8_000, 60_000))]
+        return self._rng.choice((["static"], ["process"], lease, lease))
+
+    def _check(self, check_id):
+        """Return a check. The header of an `http` check is stored, but is in no event."""
+        choice = self._rng.choice
+        if check_id == "ttl":
+            return {"kind": "ttl", "id": check_id, "interval_ms": choice((6_000, 60_000))}
+        header = [["Token", choice("xy")]]
+        url = "http://127.0.0.1:1/"
+        return {"kind": "http", "id": check_id, "target": url, "header": header, "rise": 2}
+
+    # -- instances
+
+    def _register(self):
+        choice = self._rng.choice
+        checks = [self._check(it) for it in ("ttl", "http") if self._rng.random() < 0.4]
+        if checks and self._rng.random() < 0.3:
+            checks[0]["deregister_after_ms"] = 20_000
+        lifetime = self._lifetime()
+        if self._rng.random() < 0.15:
+            self._child = self._child or self._processes.enter_context(a_process())
+            lifetime = ["process", self._child.pid]
+        self._send_registration(
+            {
+                "service": "web",
+                "id": choice(IDS),
+                "port": choice((80, 81)),
+                "address": choice((None, "127.0.0.1")),  # the node's own, but it would not follow
+                "lifetime": lifetime,
+                "checks": checks,
+                "replace": True,
+            }
+        )
+
+    def _repeat_registration(self):
+        if held := self.held():
+            arguments, _ = self._registered[self._rng.choice(held)]
+            self._send_registration(arguments | {"replace": True})
+
+    def _send_registration(self, arguments):
+        if answer := self._ask("register", **arguments):
+            body = Body.unpack(answer["row"][5])
+            self._registered[arguments["id"]] = arguments | {"replace": False}, body
+
+    def _renew(self):
+        self._ask_for_instance("renew", lambda body: body.lifetime.kind == "lease")
+
+    def _update(self):
+        changes = ({"set": {"n": str(self._rng.randrange(100))}}, {"address": "127.0.0.1"})
+        self._ask_for_instance("update", **self._rng.choices(changes, (3, 1))[0])
+
+    def _report(self):
+        self._ask_for_instance("ttl", _has_check("ttl"), word=self._rng.choice(WORDS), note="note")
+
+    def _change_check(self):
+        check_id = self._rng.choice(("ttl", "http"))
+        if self._rng.random() < 0.7:
+            self._ask_for_instance("add-check", check=self._check(check_id))
+        else:
+            self._ask_for_instance("remove-check", _has_check(check_id), check=check_id)
+
+    def _deregister(self):
+        self._ask_for_instance("deregister")
+
+    def _maintenance(self):
+        if self._rng.random() < 0.3:
+            return {"on": False}
+        return {"on": True, "reason": "work", "for_ms": self._rng.choice((None, 9_000, 90_000))}
+
+    def _maint(self):
+        self._ask_for_instance("maint", **self._maintenance())
+
+    def _drain(self):
+        self._ask_for_instance("drain", on=self._rng.random() < 0.8)
+
+    # -- presence
+
+    def _track(self):
+        arguments = {"topic": "room", "key": self._rng.choice(IDS), "lifetime": self._lifetime()}
+        row = self._ask("track", **arguments)["row"]
+        self._tracked[row[1]] = arguments
+
+    def _ask_for_meta(self, operation, arguments_of):
+        if self._tracked:
+            meta_id = self._rng.choice(list(self._tracked))
+            self._ask(operation, **arguments_of(self._tracked[meta_id]) | {"id": meta_id})
+
+    def _repeat_track(self):
+        self._ask_for_meta("track", lambda arguments: arguments)
+
+    def _retrack(self):
+        meta = self._rng.choice(({}, {"n": 1}))  # the same one only renews a lease
+        self._ask_for_meta("retrack", lambda _: {"topic": "room", "meta": meta})
+
+    def _untrack(self):
+        self._ask_for_meta("untrack", lambda _: {"topic": "room"})
+
+    # -- the node
+
+    def _change_node(self):
+        check_id = self._rng.choice(("ttl", "http"))
+        present = {it["id"] for it in self._agent.ask("node-checks")["checks"]}
+        draw = self._rng.random()
+        if draw < 0.3:
+            self._ask("maint", **self._maintenance())
+        elif check_id not in present or draw < 0.45:
+            self._ask("add-node-check", check=self._check(check_id))
+        elif check_id == "ttl" and draw < 0.9:
+            self._ask("node-ttl", word=self._rng.choice(WORDS))
+        else:
+            self._ask("remove-node-check", check=check_id)
+
+
+def _has_check(check_id):
+    return lambda body: any(it.get("id") == check_id for it in body.checks)
