@@ -35,6 +35,10 @@ TIMING = {
 FLOOD_MESSAGES, FLOOD_TEXT = 450, "x" * 15_000  # of each node; both together overflow a queue
 
 
+async def _repeat(scope, topic, key, event, payload):
+    return event, payload
+
+
 @asynccontextmanager
 async def world_of(seed):
     """Yield a `World` in which each topic has a channel."""
@@ -44,9 +48,11 @@ async def world_of(seed):
         cluster.wait_acquainted()
         outside = {it: stack.enter_context(Disco(sockets[it], timeout=DEADLINE)) for it in NODES}
         disco = await stack.enter_async_context(AsyncDisco(sockets[HOME], timeout=DEADLINE))
-        app = PresenceApp(authorize, disco=disco, broadcasts=True, idle=100 * DEADLINE)
+        app = PresenceApp(
+            authorize, disco=disco, broadcasts=True, on_push=_repeat, idle=100 * DEADLINE
+        )
         clients = {it: await stack.enter_async_context(connected(app)) for it in [*SOCKETS, PROBE]}
-        world = World(seed, cluster, outside, clients)
+        world = World(seed, cluster, outside, app, clients)
         async with asyncio.TaskGroup() as readers:  # a wrong frame ends the test at once
             tasks = [readers.create_task(world.read(it)) for it in clients]
             await world.begin()
@@ -56,9 +62,10 @@ async def world_of(seed):
 
 
 class World:
-    def __init__(self, seed, cluster, outside, clients):
+    def __init__(self, seed, cluster, outside, app, clients):
         self.luck = random.Random(seed)
         self._cluster, self._outside, self._clients = cluster, outside, clients
+        self._app = app
         self._model = Model()
         self._keys = (f"k{it}" for it in count())
         self._channels = {}  # by socket and topic, from the join to the leave that was sent
@@ -253,6 +260,23 @@ class World:
 
     async def calm(self):
         await self._steps(40)
+
+    async def last_pushes(self):
+        """Further sockets push and go. Their messages must arrive despite requests that hang."""
+        for topic in self._some_watched(8):
+            await self._steps(3)
+            self.note(f"a socket pushes to {topic} and goes")
+            async with connected(self._app) as client:
+                await client.join(topic)
+                if self.luck.random() < 0.5:
+                    client.fail_sends()
+                for _ in range(self.luck.randint(1, 4)):
+                    await client.send(topic, "numbered", self._model.send(HOME, topic))
+                    await self._yield()
+                    hanging = {"key": "gone", "hang": 1}
+                    others = [(topic, "update"), ("other", "phx_join"), ("phoenix", "heartbeat")]
+                    await client.send(*self.luck.choice(others), hanging)
+                    await self._yield()
 
     async def flood(self):
         """A blocked server gets `missed`; one that reads may keep up."""

@@ -7,6 +7,7 @@ A failure prints the seed, the steps, and the cause of each `missed`.
 import pytest
 
 from discoagent.client._async import multiplexing
+from discoagent.phoenix import session
 from discoagent.phoenix.relays import Relay
 from tests.adapters.phoenix_model import HOME, PEER
 from tests.adapters.phoenix_world import World, world_of
@@ -15,6 +16,7 @@ from tests.waiting import DEADLINE
 
 FAULTS = [
     (World.calm,),
+    (World.last_pushes,),
     (World.flood,),
     (World.block_server,),
     (World.stall, HOME),
@@ -47,6 +49,7 @@ def note_causes(monkeypatch, world):
 async def test_sockets_agree_with_the_model(monkeypatch, seed, repeats):
     print(f"seed {seed}")
     monkeypatch.setattr(multiplexing, "NAMES_MAX", 3)  # so that resuming takes several requests
+    monkeypatch.setattr(session, "LAST_PUSHES_SECONDS", DEADLINE)
     async with world_of(seed) as world:
         note_causes(monkeypatch, world)
         faults = FAULTS * repeats

@@ -1,11 +1,17 @@
 """`PresenceApp` for uvicorn: `alone`, `chat`, `with_grace`, and `mounted` in FastAPI."""
 
+import asyncio
 import os
+import time
 
 from fastapi import FastAPI
 from starlette.datastructures import QueryParams
 
 from discoagent.adapters.phoenix import PresenceApp, auth_token
+from discoagent.phoenix import session
+from tests.waiting import DEADLINE
+
+session.LAST_PUSHES_SECONDS = DEADLINE
 
 
 async def authorize(scope, topic, payload):
@@ -19,6 +25,8 @@ async def on_connect(scope):
 
 
 async def on_push(scope, topic, key, event, payload):
+    if "query" in payload:
+        await asyncio.to_thread(time.sleep, 0.01)
     return event, payload
 
 

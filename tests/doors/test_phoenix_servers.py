@@ -1,4 +1,4 @@
-"""npm's unmodified `phoenix` on two servers, each with its own agent."""
+"""npm's unmodified `phoenix` on two servers, each with its own agent; and Python's client."""
 
 import json
 import signal
@@ -11,8 +11,9 @@ import pytest
 
 from discoagent.adapters.phoenix import disconnect
 from discoagent.client import Disco
-from tests.agent.harness import Cluster
+from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.processes import Running
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.doors
 
@@ -99,3 +100,29 @@ def test_with_grace_a_user_of_a_killed_server_stays_listed_while_moving(cluster,
 
     seen = [it for it in tabs.lines[first:] if it.startswith("observer")]
     assert seen == ["observer list alice:1", "observer list alice:2"]
+
+
+@pytest.mark.parametrize(
+    "command", [["uvicorn"], ["daphne", "--bind", "127.0.0.1"]], ids=["uvicorn", "daphne"]
+)
+async def test_a_push_directly_before_a_close_is_broadcast(command):
+    for module in ("fastapi", command[0]):
+        pytest.importorskip(module)
+    connect = pytest.importorskip("websockets.asyncio.client").connect
+    argv = [sys.executable, "-m", *command, "--port", "0", "tests.doors.presence_server:chat"]
+    with (
+        scratch_directory() as directory,
+        start_agent(directory) as agent,
+        Running(argv, {"DISCO_SOCKET": agent.socket, "TOKEN": ""}) as server,
+        Disco(agent.socket, timeout=DEADLINE) as disco,
+        disco.listen("room") as listener,
+    ):
+        address = server.line(r"(?:TCP address |running on http://)(127\S+)")[1]
+        for payload in [{}, {"query": True}] * 3:
+            async with connect(f"ws://{address}/", proxy=None, open_timeout=DEADLINE) as socket:
+                await socket.send(json.dumps(["1", "1", "room", "phx_join", {"watch": True}]))
+                await socket.recv()
+                await socket.send(json.dumps(["1", "2", "room", "bye", payload]))
+            message = listener.poll(DEADLINE)
+            assert message is not None
+            assert (message.event, message.payload) == ("bye", payload)

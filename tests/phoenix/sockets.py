@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count
 
 OK = {"status": "ok", "response": {}}
@@ -104,11 +105,18 @@ def _by_ref(presences):
     return {it["phx_ref"]: (key, it) for key, each in presences.items() for it in each["metas"]}
 
 
+async def _deliver(outward, is_broken, message):
+    if is_broken.is_set():
+        raise BrokenPipeError
+    await outward.put(message)
+
+
 @asynccontextmanager
 async def connected(app, *, unread=0, subprotocols=(), **headers):
     """Yield a client of an ASGI application; `unread`: the frames that the network holds.
 
-    Raises ClosedError if the handshake is refused.
+    Raises ClosedError if the handshake is refused. `client.report_end(code)` tells the application
+    that the socket has ended, and after `client.fail_sends()` each of its sends fails.
     """
     inward, outward = asyncio.Queue(), asyncio.Queue(unread)
     scope = {
@@ -131,14 +139,20 @@ async def connected(app, *, unread=0, subprotocols=(), **headers):
     async def receive():
         return (await next_message())["text"]
 
+    def report_end(code=1000):
+        inward.put_nowait({"type": "websocket.disconnect", "code": code})
+
+    is_broken = asyncio.Event()
+    deliver = partial(_deliver, outward, is_broken)
     client = Client(send, receive)
-    client.handler = asyncio.create_task(app(scope, inward.get, outward.put))
+    client.report_end, client.fail_sends = report_end, is_broken.set
+    client.handler = asyncio.create_task(app(scope, inward.get, deliver))
     inward.put_nowait({"type": "websocket.connect"})
     try:
         client.subprotocol = (await next_message())["subprotocol"]
         yield client
     finally:
-        inward.put_nowait({"type": "websocket.disconnect", "code": 1000})
+        report_end()
         await asyncio.wait([client.handler])
         if not client.handler.cancelled():
             client.handler.result()
