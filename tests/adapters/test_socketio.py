@@ -12,7 +12,7 @@ import threading
 import types
 from base64 import b64encode
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
 from functools import partial
 
@@ -287,6 +287,24 @@ def test_the_listener_goes_on_after_a_failed_task_group_in_a_callback(new_site, 
 
     assert local.event() == ["end"]
     assert "no such user" in caplog.text
+
+
+def test_a_disconnect_handler_that_handles_a_cancellation_does_not_end_the_listener(new_site):
+    """It leaves its task marked as cancelled, as a failed TaskGroup can before Python 3.13."""
+    here, there, handled = new_site(kind=LoopSite), new_site(), []
+    leaving, staying = Client(here), Client(here)
+
+    @here.server.event
+    async def disconnect(sid, reason):
+        handled.append(sid)
+        asyncio.current_task().cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Future()
+
+    there.run(there.server.disconnect(leaving.sid))
+    there.emit("end")
+
+    assert (staying.event(), handled) == (["end"], [leaving.sid])
 
 
 def test_a_loop_ends_while_a_callback_waits(new_site, monkeypatch):
