@@ -169,6 +169,22 @@ def mark_by(disco: Disco, name: str) -> None:
     disco.register("mark", id=name, static=True)
 
 
+def watched(agent, ids=(), token=None):
+    """Apply a watch's events up to `synced` to these ids; return them and the last token."""
+    ids = set(ids)
+    with agent.raw() as raw:
+        for event in raw.watch(token=token):
+            if event.kind == "synced":
+                return ids, event.token
+            if event.kind == "reset":
+                ids.clear()
+            elif event.instance is None:
+                ids.discard(event.before.id)
+            else:
+                ids.add(event.instance.id)
+    raise AssertionError("the watch has ended")
+
+
 def restarted(cluster: Cluster, node: str, number: int) -> None:
     """End an agent by a signal, and start it again at once."""
     cluster[node].stop(number)

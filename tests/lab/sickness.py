@@ -72,6 +72,10 @@ class SickHost:
         enter = ["nsenter", f"--target={self._holder.pid}", "--mount", f"--wdns={ROOT}"]
         return [*enter, "env", f"LD_LIBRARY_PATH={self.directory}", *map(str, argv)]
 
+    def path(self, path):
+        """Return the path by which the test reaches a file of this host."""
+        return Path(f"/proc/{self._holder.pid}/root{path}")
+
     def run(self, *argv, **options):
         """Run a program on this host, such as `mount` or `fsfreeze`, and return its output."""
         done = subprocess.run(self.command(*argv), check=True, stdout=subprocess.PIPE, **options)

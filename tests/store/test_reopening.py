@@ -2,7 +2,6 @@
 
 import shutil
 import sqlite3
-import threading
 from contextlib import closing
 
 import pytest
@@ -11,7 +10,7 @@ from discoagent.store import store as module
 from discoagent.store.database import Database
 from discoagent.store.files import Files
 from discoagent.store.rows import StoredIncarnation
-from tests.store.stores import after_a_kill, begun, events, opened, row
+from tests.store.stores import after_a_kill, begun, events, opened, retry, row
 from tests.waiting import DEADLINE
 
 FULL = sqlite3.OperationalError("database or disk is full")
@@ -21,13 +20,6 @@ FULL.sqlite_errorcode = sqlite3.SQLITE_FULL
 @pytest.fixture(autouse=True)
 def no_timed_retry(monkeypatch):
     monkeypatch.setattr(module, "RETRY_SECONDS", 2 * DEADLINE)
-
-
-def retry(store):
-    """Retry the file now, and wait for the outcome."""
-    done = threading.Event()
-    store.retry_now(done.set)
-    assert done.wait(DEADLINE)
 
 
 def failing(patch, owner, method, error):
