@@ -22,6 +22,7 @@ from discoagent.agent.local_api import connections
 from discoagent.api import zmtp
 from discoagent.client.session import error_of
 from discoagent.config.config import Config
+from tests.agent.harness import scratch_directory
 from tests.agent.virtual.disks import Disks
 from tests.agent.virtual.network import Network
 from tests.agent.virtual_clock import VirtualClock
@@ -80,8 +81,8 @@ class Hosts:
             if agent.task is not None and agent.task.done():
                 agent.task.result()
 
-    def wait_until(self, is_true):
-        give_up_at = self.now + PATIENCE
+    def wait_until(self, is_true, seconds=PATIENCE):
+        give_up_at = self.now + seconds
         while not is_true():
             assert self.now < give_up_at, f"waited in vain for {is_true}"
             self.wait(STEP)
@@ -90,6 +91,12 @@ class Hosts:
         for agent in self.running():
             agent.kill()
         self.loop.close()
+
+
+@contextlib.contextmanager
+def virtual_hosts(monkeypatch):
+    with scratch_directory() as directory, contextlib.closing(Hosts(monkeypatch, directory)) as it:
+        yield it
 
 
 class Agent:
@@ -101,6 +108,9 @@ class Agent:
         self.state_dir = hosts.directory / node
         self.socket = str(hosts.directory / f"{node}.sock")
         self.set_back_ms = 0
+        self.services_dir = hosts.directory / f"{node}.services"
+        self.services_dir.mkdir()
+        self.started_at = None
         self.task = None
 
     def wall_ms(self):
@@ -117,9 +127,13 @@ class Agent:
     def start(self, inspect=lambda _: None):
         """Start it. Return what `inspect` finds in the agent before any timer or peer acts."""
         config = Config(
-            self.node, bind=self.endpoint, socket=self.socket, state_dir=str(self.state_dir)
+            self.node,
+            bind=self.endpoint,
+            socket=self.socket,
+            state_dir=str(self.state_dir),
+            services_dir=str(self.services_dir),
         )
-        loop = self._hosts.loop
+        loop, self.started_at = self._hosts.loop, self._hosts.now
         self._supervisor = supervisor.Supervisor(
             config, clock=VirtualClock(loop.time, self.wall_ms)
         )
