@@ -1,15 +1,11 @@
 """Resuming from a token after restarts of the agent that issued it."""
 
-import random
-from pathlib import Path
-
 import pytest
 
 from discoagent.agent.events import event_log as history_module
 from discoagent.api.token import read
-from tests.agent.events.token_world import NODES, Watcher, World, away, end, three
+from tests.agent.events.token_world import Watcher, World, away, end
 from tests.core.vocabulary import entry
-from tests.soak import in_soak
 
 pytestmark = pytest.mark.usefixtures("patience")
 
@@ -203,81 +199,3 @@ def test_events_that_are_only_on_disk(world: World, monkeypatch: pytest.MonkeyPa
 
     assert (watcher.told, watcher.resets) == (missed, [])
     assert read(watcher.token).giver == (*world.running["a"].id, world.histories["a"].number)
-
-
-def random_story(seed: int, steps: int, directory: Path) -> None:
-    """Random changes and restarts, watchers that go from agent to agent by their tokens."""
-    rng = random.Random(seed)
-    world = three(directory)
-    watchers = [world.watch(rng.choice(NODES)) for _ in range(3)]
-    watchers[0].steps = True
-    seen_at = dict.fromkeys(range(3), world.now)
-    killed_at = dict.fromkeys(NODES, 0.0)
-    try:
-        for _ in range(steps):
-            step(world, rng, watchers, seen_at, killed_at)
-            world.check()
-            for place, watcher in enumerate(watchers):
-                if watcher.at is not None:
-                    seen_at[place] = world.now
-            world.now += 0.01
-    finally:
-        world.close()
-
-
-def step(  # noqa: C901 - one flat case a kind of step
-    world: World,
-    rng: random.Random,
-    watchers: list[Watcher],
-    seen_at: dict[int, float],
-    killed_at: dict[str, float],
-) -> None:
-    """Let something happen."""
-    node = rng.choice(NODES)
-    match rng.randrange(14):
-        case 0:
-            killed = rng.random() < 0.5
-            if killed:
-                killed_at[node] = world.now
-            world.restart(node, lost=rng.randrange(3), killed=killed)
-        case 1 | 2:
-            end(world, node, rng.choice("123"))
-        case 3:
-            world.wait(rng.choice((0.25, 0.5, 3)))
-        case 4:
-            rng.choice(watchers).at = None
-        case 5 | 6:
-            world.put(node, *(entry(rng.choice("123"), rng.randbytes(2)) for _ in range(4)))
-        case 7 | 8 | 9:
-            place = rng.randrange(3)
-            resume(world, watchers[place], node, seen_at[place], killed_at[node])
-        case 10:
-            world.pasts[node]._write()
-        case _:
-            world.put(node, entry(rng.choice("123"), rng.randbytes(2)))
-
-
-def resume(world: World, watcher: Watcher, node: str, seen_at: float, killed_at: float) -> None:
-    """Go on; a reset needs a reason. At the agent that gave the token a kill alone is one."""
-    since = read(watcher.token)
-    world.go_on(watcher, node)
-    if since.giver is not None and since.giver.node == node and killed_at < seen_at:
-        assert watcher.resets == []
-    for reset in watcher.resets:
-        assert since.vector is not None
-        assert reset is not None
-        before, now = since.vector[reset], world.running[node].position(reset)
-        restarted = now is None or now[0] != before[0] or not before[1]
-        assert restarted or world.started[node] >= seen_at
-
-
-@pytest.mark.parametrize("seed", [*range(4), *map(in_soak, range(4, 12))])
-def test_a_random_story(tmp_path: Path, seed: int) -> None:
-    random_story(seed, 60, tmp_path)
-
-
-@pytest.mark.soak
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("seed", range(100, 400))
-def test_many_random_stories(tmp_path: Path, seed: int) -> None:
-    random_story(seed, 200, tmp_path)

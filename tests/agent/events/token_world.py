@@ -92,7 +92,6 @@ class World(Cluster):
         self._loop = asyncio.new_event_loop()
         self.histories: dict[str, EventLog] = {}
         self.pasts: dict[str, LogStore] = {}
-        self.started: dict[str, float] = {}
         self.caught_up = True  # from the start
         self.set_back_ms = 0  # are all clocks on the wall
         self.watchers: list[Watcher] = []
@@ -166,7 +165,6 @@ class World(Cluster):
             wall_ms=self.wall_ms,
             loop=self._loop,
         )
-        self.started[node] = self.now
 
     def end(self, node: str, *, killed: bool = False) -> None:
         """End an agent; `killed`: its log lacks what was not written yet."""

@@ -7,6 +7,7 @@ from discoagent.model.instance import Body
 from tests.agent.local_world import a_process, end
 
 IDS = ("1", "2", "3")
+OF_FILE = "of-file"  # the id of the instance in a service file
 WORDS = ("pass", "pass", "warn", "fail")
 
 
@@ -35,6 +36,7 @@ class Clients:
             self._deregister: 1,
             self._maint: 2,
             self._drain: 2,
+            self._reload: 1,
             self._track: 1,
             self._repeat_track: 1,
             self._retrack: 1,
@@ -44,14 +46,14 @@ class Clients:
         }
         self._rng.choices(list(weights), list(weights.values()))[0]()
 
-    def restore(self, ids):
-        """Repeat these registrations as the library does after a restart of the agent."""
-        for instance in ids:
+    def restore(self):
+        """Repeat the held registrations, as the library does after a restart of the agent."""
+        for instance in self._held():
             arguments, body = self._registered[instance]
             last_answer = {"ref": body.ref, "registered_ms": body.registered_ms}
             self._ask("register", **arguments | last_answer | {"updated_ms": body.updated_ms})
 
-    def held(self):
+    def _held(self):
         """Return the ids that a client would restore: of leases and of running processes."""
         lifetimes = {key: arguments["lifetime"] for key, (arguments, _) in self._registered.items()}
         return [key for key, it in lifetimes.items() if it == ["process"] or it[0] == "lease"]
@@ -80,7 +82,10 @@ class Clients:
         return {it.id: Body.unpack(it.body) for it in entries}
 
     def _ask_for_instance(self, operation, fits=lambda _: True, **arguments):
-        if found := sorted(key for key, body in self._own().items() if fits(body)):
+        found = sorted(key for key, body in self._own().items() if fits(body))
+        if OF_FILE in found and operation not in ("ttl", "maint", "drain"):
+            found.remove(OF_FILE)  # a start applies the file again, which undoes other changes
+        if found:
             self._ask(operation, id=f"web/{self._rng.choice(found)}", **arguments)
 
     def _lifetime(self):
@@ -88,7 +93,7 @@ class Clients:
         return self._rng.choice((["static"], ["process"], lease, lease))
 
     def _check(self, check_id):
-        """Return a check. The header of an `http` check is stored, but is in no event."""
+        """Return a check. The header of an `http` check is stored, but not replicated."""
         choice = self._rng.choice
         if check_id == "ttl":
             return {"kind": "ttl", "id": check_id, "interval_ms": choice((6_000, 60_000))}
@@ -120,7 +125,7 @@ class Clients:
         )
 
     def _repeat_registration(self):
-        if held := self.held():
+        if held := self._held():
             arguments, _ = self._registered[self._rng.choice(held)]
             self._send_registration(arguments | {"replace": True})
 
@@ -159,6 +164,15 @@ class Clients:
 
     def _drain(self):
         self._ask_for_instance("drain", on=self._rng.random() < 0.8)
+
+    def _reload(self):
+        path, port = self._agent.services_dir / "web.toml", self._rng.choice((80, 81, None))
+        if port is None:
+            path.unlink(missing_ok=True)
+        else:
+            service = f'name = "web"\nid = "{OF_FILE}"\nport = {port}\n'
+            path.write_text(f'[[service]]\n{service}check = [{{ id = "ttl", ttl = "30s" }}]\n')
+        assert not self._ask("reload")["problems"]
 
     # -- presence
 
