@@ -27,7 +27,7 @@ class Calls:
 
     def __init__(self):
         self.begun, self.finished, self.cancelled = [], [], []
-        self.keys = []
+        self.cleaned_up, self.keys = [], []
         self.release = asyncio.Event()
 
     def app(self, **options):
@@ -51,8 +51,9 @@ class Calls:
             if "hang" in payload:
                 await self.release.wait()
         except asyncio.CancelledError:
-            await asyncio.sleep(payload.get("cleanup", 0))
             self.cancelled.append(name)
+            await asyncio.sleep(payload.get("cleanup", 0))
+            self.cleaned_up.append(name)
             raise
         self.finished.append(name)
 
@@ -171,7 +172,7 @@ async def test_the_server_ends_a_push_at_once(patient, calls, disco, cause, is_g
     user = f"{cause} {is_gone}"
     async with connected(calls.app(on_connect=on_connect), user=user) as client:
         await client.join("ends")
-        await client.send("ends", "say", HANG)
+        await client.send("ends", "say", HANG | {"cleanup": 10 * DEADLINE})
         await client.send("marker", "phx_join", HANG | {"key": "marker"})
         await until(lambda: len(calls.begun) == 2)
         if is_gone:
@@ -365,4 +366,4 @@ def test_the_cleanup_of_a_cancelled_authorize_is_not_interrupted(lifetime, calls
         client.report_end()
 
     assert lifetime(calls.app(), story) == 0.2
-    assert (calls.finished, calls.cancelled) == (["say"], ["update"])
+    assert (calls.finished, calls.cleaned_up) == (["say"], ["update"])
