@@ -180,14 +180,15 @@ def test_haproxy_follows_a_drain_while_another_service_is_empty(host: ProgramHos
 
 @contextmanager
 def with_a_lost_name(host: ProgramHost) -> Iterator[None]:
-    """Register instances by IPv4, IPv6, a name, and a name that does not resolve.
+    """Register instances by IPv4, IPv6, a name, a name that does not resolve, and with a zone.
 
     The host has a network of its own, so no query leaves it.
     """
     host.bind("127.0.0.1 localhost\n127.0.0.3 named.test\n", "/etc/hosts")
     host.bind("hosts: files\n", "/etc/nsswitch.conf")
+    addresses = (BACKENDS[0], "::1", "named.test", "gone.test", "fd77::3%eth0")
     with ExitStack() as registered:
-        for number, address in enumerate((BACKENDS[0], "::1", "named.test", "gone.test")):
+        for number, address in enumerate(addresses):
             options = {"port": 8080, "address": address, "id": f"web-{number}", "ttl": "1h"}
             registered.enter_context(host.disco.register("web", **options))
         yield
