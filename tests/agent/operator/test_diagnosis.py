@@ -292,7 +292,7 @@ def test_another_program_on_the_port_of_a_door(
     assert asyncio.run(found()) == states
 
 
-FAR = B._replace(round_trip=1.2, router_answers=True, heartbeats_arrive=True)
+FAR = B._replace(round_trip=0.8, router_answers=True, heartbeats_arrive=True)
 MUTE = DialOutcome.MUTE
 
 
@@ -306,7 +306,7 @@ def about(peer: PeerFacts):
     [
         ({}, State.OK),
         ({"hears_us": 4.0}, State.OK),
-        ({"round_trip": 2.0}, State.WARNING),
+        ({"round_trip": 0.9}, State.WARNING),
         ({"router": SILENT, "publisher": SILENT}, State.WARNING),
         ({"router": MUTE, "publisher": MUTE}, State.WARNING),
         ({"router": SILENT, "answered": False, "hears_us": None}, State.WARNING),
