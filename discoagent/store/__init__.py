@@ -1,4 +1,4 @@
-"""The state directory: data that an agent needs after a restart. Begin with `store.py`.
+"""The state directory: data that an agent needs after a restart. Begin with `README.md`.
 
 This file imports nothing, so that the configuration can use `rows.py` without loading SQLite.
 """
