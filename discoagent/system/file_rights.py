@@ -91,7 +91,7 @@ def exposure(path: str | Path, groups: Collection[str] = (AGENT,)) -> str | None
     if mounts.are_trusted():
         return None
     try:
-        real = Path(path).resolve()
+        real = Path(os.path.realpath(path))  # `resolve` raises RuntimeError for a loop of links
         file, above = real.stat(), [parent.stat() for parent in real.parents]
     except OSError:
         return None

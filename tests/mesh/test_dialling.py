@@ -12,6 +12,7 @@ import pytest
 from discoagent.core.effects import DialOutcome
 from discoagent.core.timing import CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint
+from discoagent.mesh.curve import exchange_greetings
 from discoagent.mesh.dialling import dial
 from tests.mesh.peers import Peer, peers
 from tests.waiting import DEADLINE
@@ -21,6 +22,12 @@ from tests.waiting import DEADLINE
 def late_greetings_count(monkeypatch: pytest.MonkeyPatch) -> None:
     """A test of a mute process sets its own timeout."""
     monkeypatch.setattr("discoagent.mesh.dialling.GREETING_TIMEOUT", DEADLINE)
+
+
+async def test_a_zone_that_python_cannot_encode_is_a_failed_connection() -> None:
+    assert await dial("[::1%a..b]:1") is DialOutcome.SILENT
+    with pytest.raises(OSError, match="names no interface"):
+        await exchange_greetings(Endpoint("::1%a..b", 1), b"NULL")
 
 
 async def at_a_listener(said: Callable[[asyncio.StreamWriter], None]) -> DialOutcome:

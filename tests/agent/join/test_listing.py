@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -107,6 +108,7 @@ def test_the_default_port_is_that_of_bind(directory):
 
 MARK = f"613.{os.getpid()}"
 FORKS = f"sleep {MARK} & setsid sleep {MARK} &"
+DEEP = "/a" * 1_100  # beyond the recursion limit of Python
 TOO_LONG = "it had not ended within 0.2 s"
 
 
@@ -150,6 +152,16 @@ def test_a_command_that_cannot_be_run(directory, content, cause):
         (directory / "hosts").chmod(0o755)
     with start_agent(directory, join=[f"exec={directory}/hosts"], ready=False) as agent:
         assert cause in agent.logged("cannot run it: ")
+
+
+def test_a_home_that_is_too_deep_to_remove_is_no_failure(directory):
+    entry = script(directory, f'[ -e {directory}/deep ] || mkdir -p {directory}/deep "$HOME{DEEP}"')
+    try:
+        with start_agent(directory, join=[entry], program=HASTY, ready=False) as agent:
+            wait_until(lambda: runs(directory) >= 2 or agent.process.poll())
+            assert agent.stop() == 0
+    finally:
+        subprocess.run(["rm", "-rf", *directory.glob("discoagent-join-*")], check=True)
 
 
 def test_good_words_count_beside_bad_ones_and_outlast_failures(directory):
