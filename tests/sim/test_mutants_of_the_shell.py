@@ -83,12 +83,12 @@ def every_answer_is_remembered(patch: pytest.MonkeyPatch) -> None:
     """The names of all nodes that ever answered are stored."""
 
     def dial_lost(self: Seeds) -> None:
-        answered = self._answered
+        answered = self._node_by_endpoint
         original(self)
-        self._answered = answered
+        self._node_by_endpoint = answered
 
-    original = Seeds._dial_lost
-    patch.setattr(Seeds, "_dial_lost", dial_lost)
+    original = Seeds._dial_unreached
+    patch.setattr(Seeds, "_dial_unreached", dial_lost)
 
 
 # ---- state directories

@@ -1,13 +1,16 @@
-"""Connections that failed for their keys: which of them are a trouble, and for how long.
+"""Decides which connections that failed for their cluster key are reported, and when.
 
-An agent with several keys offers one after the other, and a node that missed a rotation has only
-the former key until a peer brings it the new one. So a refusal is held back for a while, and
-dropped if a connection with that host succeeds. A stranger at the address of a peer is reported
-nevertheless, because it goes on trying. One that gives up at once is only logged: it may have
-looked for a former peer whose address this host has got.
+Some refusals are harmless. An agent with several keys offers one after the other. A node that has
+missed a rotation has only the former key, until a peer brings it the new one. So the report of a
+refusal is delayed, and is dropped if a connection with that host succeeds. The host is then
+*excused*.
 
-A refusal without an address may be that of any host. So it is reported only if no host with a
-known address is admitted or refused at about that time.
+A stranger at the address of a peer is still reported, because it keeps trying. A host that gives up
+at once is only logged: it may have looked for a former peer whose address this host has now.
+
+libzmq may close a refused connection before its address was read. Such a refusal may be that of any
+host, so it is reported only if no host with a known address is admitted or refused at about that
+time.
 """
 
 from collections.abc import Callable, Collection
@@ -21,104 +24,110 @@ from discoagent.endpoints import host_of
 from discoagent.mesh.curve import UNKNOWN_HOST, KeyRefusal, Keys
 from discoagent.system.troubles import KEPT_MAX
 
-# The time is counted in calls of `look`, because no connection can succeed during a pause.
-LOOKS = 3  # for a peer to offer its other keys
-LOOKS_IN_ROTATION = 7  # for a node to be greeted, get the new key, and connect with it
+# The delay is counted in ticks and not in seconds, because no connection can succeed while this
+# agent is paused.
+DELAY_TICKS = 3  # for a peer to offer its other keys
+DELAY_TICKS_IN_ROTATION = 7  # for a node to be greeted, get the new key, and connect with it
 
 
 @dataclass(slots=True)
-class _Held:
-    looks_left: int
-    times: int = 0
-    times_at_look: int = 0
-    has_paused: bool = False  # from one look to the next
+class _PendingRefusal:
+    ticks_left: int
+    attempts: int = 0
+    attempts_at_last_tick: int = 0
+    had_tick_without_attempt: bool = False  # then the host does not keep trying
 
 
 class _Members(NamedTuple):
     endpoints: set[str]
     hosts: set[str]
-    absent: dict[str, list[str]]  # by host, the endpoints that were not greeted yet
+    absent_endpoints_by_host: dict[str, list[str]]  # until they are greeted
 
 
 class KeyRefusals:
     """The refusals of one incarnation, until they are dropped or passed to the log."""
 
-    def __init__(self, driver: Driver, keys: Callable[[], Keys], former: Collection[str]) -> None:
-        """`former` are the endpoints of the previous incarnation's peers."""
+    def __init__(
+        self, driver: Driver, get_keys: Callable[[], Keys], former_endpoints: Collection[str]
+    ) -> None:
+        """`former_endpoints` are those of the previous incarnation's peers."""
         self._driver = driver
-        self._keys = keys
-        self._former = former
-        self._held: dict[KeyRefusal, _Held] = {}
-        self._excused: set[str] = set()  # hosts, since the last look
-        self._excused_before: set[str] = set()  # and since the one before it
-        self._known: _Members | None = None
+        self._get_keys = get_keys
+        self._former_endpoints = former_endpoints
+        self._pending: dict[KeyRefusal, _PendingRefusal] = {}
+        self._excused_hosts: set[str] = set()  # since the last tick
+        self._hosts_excused_last_tick: set[str] = set()
+        self._cached_members: _Members | None = None
 
-    def refused(self, refusal: KeyRefusal) -> None:
+    def on_refused(self, refusal: KeyRefusal) -> None:
         """Process a connection that failed."""
         peer = refusal.peer
         if refusal.outbound:
-            is_known = peer in self._former or peer in self._members().endpoints
-            self._hold(refusal, LOOKS_IN_ROTATION if is_known else 0)
+            is_known = peer in self._former_endpoints or peer in self._members().endpoints
+            self._delay_report(refusal, DELAY_TICKS_IN_ROTATION if is_known else 0)
             return
-        # Another thread reports the connections that succeed, so a later one may be known first.
-        is_excused = peer in self._excused or peer in self._excused_before
-        is_rotating = len(self._keys().cluster) > 1
+        # Another thread reports the connections that succeed. So a success may be known before the
+        # refusal that preceded it.
+        is_excused = peer in self._excused_hosts or peer in self._hosts_excused_last_tick
+        is_rotating = len(self._get_keys().cluster) > 1
         if peer != UNKNOWN_HOST:
-            self._excuse(UNKNOWN_HOST)
+            self._excuse_host(UNKNOWN_HOST)
         if is_rotating:
-            self._greet_absent(peer)
+            self._greet_absent_members(peer)
         if not is_excused:
-            self._hold(refusal, LOOKS_IN_ROTATION if is_rotating else LOOKS)
+            self._delay_report(refusal, DELAY_TICKS_IN_ROTATION if is_rotating else DELAY_TICKS)
 
-    def admitted(self, host: str) -> None:
+    def on_admitted(self, host: str) -> None:
         """Process that a host has connected with the right key."""
-        self._excuse(host)
-        self._excuse(UNKNOWN_HOST)
+        self._excuse_host(host)
+        self._excuse_host(UNKNOWN_HOST)
 
-    def end(self, endpoint: str) -> None:
-        """Process that an endpoint has accepted one of our keys, or is no longer contacted."""
-        self._end(endpoint, outbound=True)
+    def clear_endpoint(self, endpoint: str) -> None:
+        """Drop the refusals by an endpoint that has accepted a key, or is no longer contacted."""
+        self._clear_refusals(endpoint, outbound=True)
 
-    def look(self) -> None:
-        """Report the refusals that no connection has followed. Call it every two seconds."""
-        self._excused_before, self._excused = self._excused, set()
-        self._known = None
-        for refusal, held in list(self._held.items()):
-            held.looks_left -= 1
-            held.has_paused |= held.times == held.times_at_look
-            held.times_at_look = held.times
-            if held.looks_left:
+    def tick(self) -> None:
+        """Report the refusals whose delay is over. Call it every two seconds."""
+        self._hosts_excused_last_tick, self._excused_hosts = self._excused_hosts, set()
+        self._cached_members = None
+        for refusal, pending in list(self._pending.items()):
+            pending.ticks_left -= 1
+            pending.had_tick_without_attempt |= pending.attempts == pending.attempts_at_last_tick
+            pending.attempts_at_last_tick = pending.attempts
+            if pending.ticks_left:
                 continue
-            del self._held[refusal]
-            if held.has_paused and not refusal.outbound:
+            del self._pending[refusal]
+            if pending.had_tick_without_attempt and not refusal.outbound:
                 self._driver.log.stray(refusal.peer, refusal.text)
             else:
-                self._driver.log.key_refused(refusal, held.times)
+                self._driver.log.key_refused(refusal, pending.attempts)
 
-    def _hold(self, refusal: KeyRefusal, looks: int) -> None:
-        if looks and len(self._held) < KEPT_MAX:
-            self._held.setdefault(refusal, _Held(looks))
-        if refusal in self._held:
-            self._held[refusal].times += 1
+    def _delay_report(self, refusal: KeyRefusal, ticks: int) -> None:
+        """Count a refusal, and report it after so many ticks; at once if too many wait."""
+        if ticks and len(self._pending) < KEPT_MAX:
+            self._pending.setdefault(refusal, _PendingRefusal(ticks))
+        if refusal in self._pending:
+            self._pending[refusal].attempts += 1
         else:
             self._driver.log.key_refused(refusal, 1)
 
-    def _excuse(self, host: str) -> None:
-        self._excused.add(host)
-        self._end(host, outbound=False)
+    def _excuse_host(self, host: str) -> None:
+        self._excused_hosts.add(host)
+        self._clear_refusals(host, outbound=False)
 
-    def _end(self, peer: str, *, outbound: bool) -> None:
-        for refusal in [it for it in self._held if it.peer == peer]:
-            del self._held[refusal]
+    def _clear_refusals(self, peer: str, *, outbound: bool) -> None:
+        for refusal in [it for it in self._pending if it.peer == peer]:
+            del self._pending[refusal]
         self._driver.log.key_accepted(peer, outbound=outbound)
 
-    def _greet_absent(self, host: str) -> None:
-        """Connect to the node that may have returned with the former key: it cannot connect to us.
+    def _greet_absent_members(self, host: str) -> None:
+        """Greet the absent nodes on a host that was refused during a key rotation.
 
-        No other part dials a node that has left. It may come from an address that it does not
-        advertise, so all absent nodes are greeted if no node has this one.
+        Such a node may have returned with the former key, so it cannot connect to us. No other part
+        dials a node that has left. The node may also connect from an address that it does not
+        advertise, so all absent nodes are greeted if the host is no member's.
         """
-        absent = self._members().absent
+        absent = self._members().absent_endpoints_by_host
         if host in self._members().hosts:
             endpoints = absent.pop(host, [])
         else:
@@ -128,13 +137,18 @@ class KeyRefusals:
             self._driver.greet(endpoints)
 
     def _members(self) -> _Members:
-        """Return the members as of this look: in a rotation, each of them may be refused."""
-        if self._known is None:
-            self._known = _Members(set(), set(), {})
+        """Return the members, which are cached until the next tick.
+
+        During a rotation, each member may cause a refusal.
+        """
+        if self._cached_members is None:
+            self._cached_members = _Members(set(), set(), {})
             for view in self._driver.members():
                 host = host_of(view.endpoint)
-                self._known.endpoints.add(view.endpoint)
-                self._known.hosts.add(host)
+                self._cached_members.endpoints.add(view.endpoint)
+                self._cached_members.hosts.add(host)
                 if view.state not in PRESENT and view.endpoint != PLACE_UNKNOWN:
-                    self._known.absent.setdefault(host, []).append(view.endpoint)
-        return self._known
+                    self._cached_members.absent_endpoints_by_host.setdefault(host, []).append(
+                        view.endpoint
+                    )
+        return self._cached_members

@@ -22,7 +22,9 @@ async def test_a_closed_beacon_does_not_open_its_port_again():
     """It has heard a sender, which has moved its timer."""
     driver = SimpleNamespace(replica=SimpleNamespace(reached=dict))
     loop = asyncio.get_running_loop()
-    agent = SimpleNamespace(loop=loop, driver=driver, peers=lambda: 0, note_found=lambda _: None)
+    agent = SimpleNamespace(
+        loop=loop, driver=driver, peers=lambda: 0, record_found_hosts=lambda _: None
+    )
     beacon = PortTaken(BeaconEntry(), agent)
     await skip(0)
     beacon._hear({("127.0.0.1:1", 1)})

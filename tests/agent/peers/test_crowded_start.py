@@ -36,6 +36,6 @@ def test_only_a_crowd_early_in_a_start_defers_greetings(age, waiting, is_deferre
         _transport=SimpleNamespace(unaccepted=waiting),
         _replica=SimpleNamespace(defer_greetings=told.update),
     )
-    Peers._let_peers_in_first(agent)
+    Peers._defer_greetings_if_crowded(agent)
 
     assert told == {"on": is_deferred}

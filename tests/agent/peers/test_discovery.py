@@ -35,11 +35,11 @@ def finding_of(
         loop=asyncio.get_running_loop(),
         driver=Driver(a, VirtualClock(lambda: cluster.now)),
         readiness=Readiness(asyncio.get_running_loop()),
-        former=[*FORMER, LONG_GONE],
-        ready_line="ready",
-        caught_up=caught_up,
-        round_trips=round_trips,
-        accepted=accepted,
+        former_peers=[*FORMER, LONG_GONE],
+        ready_log_line="ready",
+        on_caught_up=caught_up,
+        get_round_trips=round_trips,
+        has_accepted_connection=accepted,
     )
 
 
@@ -47,7 +47,7 @@ async def test_once_all_former_peers_are_present_and_settled() -> None:
     cluster, told = Cluster(), list[bool]()
     cluster.start("a")
     finding = finding_of(cluster, lambda: told.append(True))
-    finding.use(())
+    finding.set_seeds(())
     searching = asyncio.ensure_future(finding.run())
     await asyncio.sleep(0)
     cluster.start("b", "a")
@@ -68,7 +68,7 @@ async def test_once_all_former_peers_are_present_and_settled() -> None:
 
 async def test_an_absent_peer_is_not_awaited_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     timing = Timing()
-    monkeypatch.setattr(module, "LATE", -timing.down_after)
+    monkeypatch.setattr(module, "START_MARGIN", -timing.down_after)
 
     cluster, told = Cluster(timing), asyncio.Event()
     cluster.start("a")
@@ -83,8 +83,8 @@ async def test_an_absent_peer_is_not_awaited_forever(monkeypatch: pytest.MonkeyP
 def test_a_present_peer_that_is_not_settled_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Longer than silent peers: its entries are on the way."""
     timing = Timing()
-    monkeypatch.setattr(module, "LATE", -timing.down_after)  # all patience is over at once
-    monkeypatch.setattr(module, "LOOK_AGAIN", 0.001)
+    monkeypatch.setattr(module, "START_MARGIN", -timing.down_after)  # all patience is over at once
+    monkeypatch.setattr(module, "RECHECK_INTERVAL", 0.001)
 
     async def story() -> None:
         cluster, told = Cluster(timing), asyncio.Event()
@@ -93,7 +93,7 @@ def test_a_present_peer_that_is_not_settled_is_awaited(monkeypatch: pytest.Monke
         cluster.start("c", "a", settled=False)
         finding = finding_of(cluster, told.set)
         looks = 0
-        lose = finding._lose_patience
+        lose = finding._on_catch_up_timeout
 
         def counted(grace: float) -> None:
             nonlocal looks
@@ -103,7 +103,7 @@ def test_a_present_peer_that_is_not_settled_is_awaited(monkeypatch: pytest.Monke
                 cluster.run("c", cluster.running["c"].settle(UPDATED, cluster.now))
             lose(grace)
 
-        monkeypatch.setattr(finding, "_lose_patience", counted)
+        monkeypatch.setattr(finding, "_on_catch_up_timeout", counted)
         searching = asyncio.ensure_future(finding.run())
         await asyncio.wait_for(told.wait(), 10)
         searching.cancel()
@@ -117,12 +117,12 @@ def test_a_present_peer_that_is_not_settled_is_awaited(monkeypatch: pytest.Monke
 async def test_a_first_sync_that_outlasts_all_patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """The agent still becomes ready. The driver calls `update_readiness` until it returns True."""
     timing = Timing()
-    monkeypatch.setattr(module, "LATE", -timing.down_after)
+    monkeypatch.setattr(module, "START_MARGIN", -timing.down_after)
 
     cluster, told = Cluster(timing), asyncio.Event()
     cluster.start("a")
     finding = finding_of(cluster, told.set)
-    finding.use(())
+    finding.set_seeds(())
     searching = asyncio.ensure_future(finding.run())
     await asyncio.wait_for(told.wait(), 10)
     assert not finding.update_readiness()
@@ -144,7 +144,7 @@ async def test_an_agent_whose_hello_was_lost_is_not_alone_while_a_peer_is_presen
 
     cluster.start("a")
     finding, ready = finding_of(cluster, lambda: None), asyncio.Event()
-    finding.use(())
+    finding.set_seeds(())
     finding.readiness.wait(10_000, ready.set)
     if not greeted_late:
         cluster.start("b", "a")
@@ -155,11 +155,11 @@ async def test_an_agent_whose_hello_was_lost_is_not_alone_while_a_peer_is_presen
 
     if greeted_late:
         cluster.start("b", "a")
-        finding.peers_changed()
+        finding.on_peer_state_changed()
         assert not finding.readiness.alone
     cluster.kill("b")  # as behind a firewall that only lets the peer connect
     cluster.wait(2 * cluster.timing.down_after)
-    finding.peers_changed()
+    finding.on_peer_state_changed()
     assert finding.readiness.alone
     searching.cancel()
     finding.close()
@@ -172,7 +172,7 @@ def test_the_wait_for_a_welcome_grows_with_the_round_trip(caplog, round_trip, se
         cluster.start("a")
         round_trips = {FORMER[0].endpoint: 0.0, FORMER[1].endpoint: round_trip}
         finding = finding_of(cluster, lambda: None, lambda: round_trips)
-        finding.use(())
+        finding.set_seeds(())
         searching = asyncio.ensure_future(finding.run())
         await asyncio.sleep(0)
         if extension := seconds - module.ALONE_AFTER:
@@ -212,7 +212,7 @@ def test_a_former_peer_gets_the_time_to_give_up_our_former_address(
         cluster = Cluster(Timing(suspect_after=suspect_after, down_after=40, restart_grace=60))
         cluster.start("a")
         finding = finding_of(cluster, lambda: None, accepted=accepting.endpoint.__eq__)
-        finding.use(())
+        finding.set_seeds(())
         searching = asyncio.ensure_future(finding.run())
         await asyncio.sleep(0)
         for _ in range(2):

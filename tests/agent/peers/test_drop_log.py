@@ -3,7 +3,7 @@
 import re
 from collections import Counter
 
-from discoagent.agent.peers.drop_log import DROPS, DropLog
+from discoagent.agent.peers.drop_log import DROP_KINDS, DropLog
 from discoagent.core.limits import DEFAULT_BUDGETS
 from discoagent.system import troubles
 from tests.house.project import PACKAGE
@@ -31,13 +31,13 @@ def test_a_counter_is_a_trouble_while_it_grows(caplog):
 
 
 def test_each_trouble_has_its_line_and_documented_counters(caplog):
-    names = [name for drop in DROPS for name in drop.counters]
+    names = [name for drop in DROP_KINDS for name in drop.counter_keys]
     log = DropLog([Counter(names)], DEFAULT_BUDGETS, lambda: 0.0)
 
     log.report()
     log.close()
 
-    assert len(caplog.messages) == len(DROPS)
+    assert len(caplog.messages) == len(DROP_KINDS)
     documented = re.findall(
         r"(?m)^\| `([a-z-]+)` \|", (PACKAGE / "manual/reference.md").read_text()
     )

@@ -3,7 +3,7 @@
 import pytest
 
 from discoagent.agent.log.effects import REMEDIES, EffectLog
-from discoagent.agent.peers.key_refusals import LOOKS_IN_ROTATION, KeyRefusals
+from discoagent.agent.peers.key_refusals import DELAY_TICKS_IN_ROTATION, KeyRefusals
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import ReplicaId
 from discoagent.core.member_reports import MemberView
@@ -58,12 +58,12 @@ def play(events, keys=(NEW, OLD)):
     driver = Driver()
     refusals = KeyRefusals(driver, lambda: Keys(keys, NodeKey.new()), ())
     actions = {
-        "named": lambda: refusals.refused(NAMED),
-        "unnamed": lambda: refusals.refused(UNNAMED),
-        "admitted": lambda: refusals.admitted(NAMED.peer),
-        "look": refusals.look,
+        "named": lambda: refusals.on_refused(NAMED),
+        "unnamed": lambda: refusals.on_refused(UNNAMED),
+        "admitted": lambda: refusals.on_admitted(NAMED.peer),
+        "look": refusals.tick,
     }
-    for event in events.split() + ["look"] * LOOKS_IN_ROTATION:
+    for event in events.split() + ["look"] * DELAY_TICKS_IN_ROTATION:
         actions[event]()
     driver.log.close()
     return driver.greeted
@@ -77,7 +77,7 @@ def test_a_single_attempt_is_logged(caplog):
 
 
 def test_lasting_attempts_are_reported_with_a_remedy(caplog):
-    play("unnamed look " * LOOKS_IN_ROTATION)
+    play("unnamed look " * DELAY_TICKS_IN_ROTATION)
 
     (line,) = caplog.messages
     assert line.startswith(UNNAMED.text)

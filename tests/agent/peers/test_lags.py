@@ -25,7 +25,7 @@ class Mesh:
         self.stalls = Stalls(
             world.replica("a"),
             now=world.hosts["a"].clock,
-            measure=lambda _: {},
+            measure_traffic=lambda _: {},
             is_ready=lambda: self.is_ready,
         )
         self._registered = 0
@@ -71,7 +71,7 @@ def test_a_lag_is_reported_until_it_ends(mesh, caplog):
     assert re.match("the changes of b arrive, but this node is 1[01] s behind.*narrow link", line)
 
     mesh.run(20)
-    assert mesh.stalls.lags_behind("b")
+    assert mesh.stalls.is_lagging_behind("b")
     assert found()[0] > LAG_SECONDS + 1
     mesh.shape(0.0)
     mesh.run(mesh.world.network.backlog() + 90, busy=False)
@@ -141,9 +141,9 @@ def test_the_lag_ends_with_the_peer(mesh, caplog):
 
 
 def test_a_long_lag_takes_bounded_memory(mesh, monkeypatch):
-    monkeypatch.setattr(lags, "GOALS_MAX", 8)
+    monkeypatch.setattr(lags, "ANNOUNCEMENTS_MAX", 8)
     mesh.run_until_reported()
     mesh.run(20)
 
     assert found()
-    assert len(mesh.stalls._lags._lags["b"].goals) <= 8
+    assert len(mesh.stalls._lags._lag_by_node["b"].announcements) <= 8

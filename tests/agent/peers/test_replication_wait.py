@@ -24,8 +24,8 @@ SHORT = 0.02
 @pytest.fixture(autouse=True)
 def short_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let rounds be short: what is shown is their order."""
-    monkeypatch.setattr(module, "ROUND", SHORT)
-    monkeypatch.setattr(module, "LATE", SHORT)
+    monkeypatch.setattr(module, "ROUND_SECONDS", SHORT)
+    monkeypatch.setattr(module, "ANSWER_MARGIN", SHORT)
 
 
 class Story:
@@ -44,7 +44,7 @@ class Story:
         self.driver = Driver(self.replica, VirtualClock(loop.time))
         self.replication = ReplicationWait(loop=loop, driver=self.driver)
         self.driver.on(Send, self._note)
-        self.driver.on(SeenBy, self.replication.answered)
+        self.driver.on(SeenBy, self.replication.on_answer)
         self.asked: list[tuple[str, Seen]] = []
         self.answers: list[ReplicationQuestion] = []
         self.there = True
@@ -58,11 +58,11 @@ class Story:
 
     def ask_own(self, need: int | None = None, seconds: float = LONG) -> None:
         """Ask for acknowledgements of our own steps."""
-        self.replication.ask_own(need, seconds, lambda: self.there, self._answered)
+        self.replication.wait_for_own_changes(need, seconds, lambda: self.there, self._answered)
 
     def ask_all(self, seconds: float = LONG) -> None:
         """Ask for acknowledgements of all chains."""
-        self.replication.ask_all(seconds, lambda: self.there, self._answered)
+        self.replication.wait_for_convergence(seconds, lambda: self.there, self._answered)
 
     def _answered(self, question: ReplicationQuestion) -> None:
         self.answers.append(question)
@@ -104,7 +104,7 @@ def told(story: Callable[[Story], Coroutine[Any, Any, None]]) -> None:
         here = Story()
         await story(here)
         assert len(here.answers) == 1
-        assert here.replication._asked == {}
+        assert here.replication._question_by_round == {}
         assert here.replica._acks._asked == {}
 
     asyncio.run(run())
@@ -123,8 +123,8 @@ def test_all_have_seen_it() -> None:
 
         found = await it.answer()
         assert [node for node, _ in it.asked] == ["b", "c"]
-        assert (sorted(found.seen), found.missing) == (["b", "c"], [])
-        assert 0 <= found.seen["c"] <= found.seen["b"]
+        assert (sorted(found.confirmed_after), found.unconfirmed_peers) == (["b", "c"], [])
+        assert 0 <= found.confirmed_after["c"] <= found.confirmed_after["b"]
 
     told(story)
 
@@ -137,7 +137,7 @@ def test_enough_acknowledgements() -> None:
         it.reply(await it.question(1, "b"), C)
 
         found = await it.answer()
-        assert (list(found.seen), found.missing) == (["c"], ["b"])
+        assert (list(found.confirmed_after), found.unconfirmed_peers) == (["c"], ["b"])
 
     told(story)
 
@@ -147,7 +147,7 @@ def test_more_than_there_are() -> None:
 
     async def story(it: Story) -> None:
         it.ask_own(3)
-        assert it.answers[0].missing == ["b", "c"]
+        assert it.answers[0].unconfirmed_peers == ["b", "c"]
 
     told(story)
 
@@ -159,7 +159,7 @@ def test_without_peers() -> None:
         it.hide("b")
         it.hide("c")
         it.ask_own()
-        assert (it.answers[0].nodes, it.answers[0].missing) == ((), [])
+        assert (it.answers[0].first_asked_peers, it.answers[0].unconfirmed_peers) == ((), [])
 
     told(story)
 
@@ -176,7 +176,7 @@ def test_a_peer_without_an_answer_is_asked_again() -> None:
         it.reply(second, B, (it.me, 2))
         it.reply(await it.question(3, "b"), B)
 
-        assert (await it.answer()).missing == []
+        assert (await it.answer()).unconfirmed_peers == []
         assert [node for node, _ in it.asked] == ["b", "c", "b", "b"]
 
     told(story)
@@ -189,16 +189,16 @@ def test_answers_to_earlier_rounds_count() -> None:
         it.ask_all()
         first, second = await it.question(1, "b"), await it.question(2, "b")
         await it.question(3, "b")
-        (asked,) = set(it.replication._asked.values())
+        (asked,) = set(it.replication._question_by_round.values())
         it.reply(first, B, (it.me, 2))
-        assert asked.standing("b") == ("behind", {"a": 1})
+        assert asked.state_of_peer("b") == ("behind", {"a": 1})
         it.reply(first, C)
-        confirmed = asked.seen["c"]
+        confirmed = asked.confirmed_after["c"]
         it.reply(second, C)
         it.reply(second, B)
 
         assert it.answers == [asked]
-        assert (asked.missing, asked.seen["c"]) == ([], confirmed)
+        assert (asked.unconfirmed_peers, asked.confirmed_after["c"]) == ([], confirmed)
 
     told(story)
 
@@ -207,7 +207,7 @@ def test_a_long_wait_keeps_only_its_last_rounds() -> None:
     async def story(it: Story) -> None:
         it.ask_own()
         await it.question(module.ROUNDS_KEPT + 2, "b")
-        assert len(it.replication._asked) == module.ROUNDS_KEPT
+        assert len(it.replication._question_by_round) == module.ROUNDS_KEPT
         it.there = False
         await it.answer()
 
@@ -222,7 +222,7 @@ def test_the_time_is_over() -> None:
         it.reply(await it.question(1, "b"), B)
 
         found = await it.answer()
-        assert (list(found.seen), found.missing) == (["b"], ["c"])
+        assert (list(found.confirmed_after), found.unconfirmed_peers) == (["b"], ["c"])
 
     told(story)
 
@@ -235,7 +235,7 @@ def test_a_peer_that_goes_down_is_no_longer_awaited() -> None:
         it.reply(await it.question(1, "b"), B)
         it.hide("c")
 
-        assert (await it.answer()).missing == ["c"]
+        assert (await it.answer()).unconfirmed_peers == ["c"]
 
     told(story)
 
@@ -264,13 +264,13 @@ def test_all_chains() -> None:
         it.reply(standing, C, (it.me, 1), (B, 0))
         later = await it.question(2, "c")
         assert (later.goals, later.patience_ms) == (standing.goals, round(SHORT * 1000))
-        (asked,) = set(it.replication._asked.values())
-        assert asked.standing("b") == ("same", {})
-        assert asked.standing("c") == ("behind", {"a": 2, "b": 2})
+        (asked,) = set(it.replication._question_by_round.values())
+        assert asked.state_of_peer("b") == ("same", {})
+        assert asked.state_of_peer("c") == ("behind", {"a": 2, "b": 2})
         it.reply(later, C)
 
         found = await it.answer()
-        assert found.standing("c") == ("same", {})
+        assert found.state_of_peer("c") == ("same", {})
 
     told(story)
 
@@ -283,8 +283,8 @@ def test_silent_and_late_peers_at_the_end() -> None:
         it.reply(await it.question(1, "b"), B, (it.me, 2))
 
         found = await it.answer()
-        assert found.standing("b") == ("behind", {"a": 1})
-        assert found.standing("c") == ("silent", {})
+        assert found.state_of_peer("b") == ("behind", {"a": 1})
+        assert found.state_of_peer("c") == ("silent", {})
 
     told(story)
 
@@ -301,6 +301,6 @@ def test_a_node_that_is_hidden_meanwhile() -> None:
         it.reply(later, B)
 
         found = await it.answer()
-        assert (found.nodes, sorted(found.here)) == (("b", "c"), ["b"])
+        assert (found.first_asked_peers, sorted(found.present_peers)) == (("b", "c"), ["b"])
 
     told(story)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable
 import pytest
 
 from discoagent.agent.peers import seeds as module
-from discoagent.agent.peers.seeds import DIALS_A_ROUND, Seeds
+from discoagent.agent.peers.seeds import DIALS_PER_ROUND, Seeds
 from discoagent.core.effects import DialOutcome, Greeted
 from discoagent.core.entry import ReplicaId
 from tests.waiting import DEADLINE, until
@@ -35,7 +35,7 @@ class Agent:
     def meet(self, endpoint: str, node: str, *, elsewhere: bool = False) -> None:
         """Take in that this node answers there, and is reached there, or elsewhere, from now on."""
         self.reached["elsewhere" if elsewhere else endpoint] = node
-        self.seeds.greeted(Greeted(endpoint, ReplicaId(node, 1)))
+        self.seeds.on_welcome(Greeted(endpoint, ReplicaId(node, 1)))
 
     async def until_greeted(self, endpoint: str) -> None:
         """Wait until an endpoint is greeted."""
@@ -48,7 +48,7 @@ class Agent:
 @contextlib.asynccontextmanager
 async def looking(agent: Agent, *seeds: str) -> AsyncIterator[None]:
     """Look for these; when the block begins, all were greeted once, and that is forgotten."""
-    agent.seeds.use(seeds)
+    agent.seeds.set_seeds(seeds)
     search = asyncio.ensure_future(agent.seeds.run())
     try:
         await agent.until_greeted(seeds[-1])
@@ -65,12 +65,12 @@ def test_answers_of_peers_that_are_no_seeds_are_not_remembered() -> None:
 
     async def story() -> dict[str, str]:
         seeds = Agent().seeds
-        seeds.use(["127.0.0.1:1"])
-        seeds._found = {"127.0.0.1:1": ("127.0.0.1:1",)}
+        seeds.set_seeds(["127.0.0.1:1"])
+        seeds._endpoints_by_seed = {"127.0.0.1:1": ("127.0.0.1:1",)}
         for number in range(1_000):
-            seeds.greeted(Greeted(f"127.0.0.1:{number}", ReplicaId(str(number), 1)))
-        seeds._dial_lost()
-        return seeds._answered
+            seeds.on_welcome(Greeted(f"127.0.0.1:{number}", ReplicaId(str(number), 1)))
+        seeds._dial_unreached()
+        return seeds._node_by_endpoint
 
     assert asyncio.run(story()) == {"127.0.0.1:1": "1"}
 
@@ -81,9 +81,13 @@ def test_a_seed_that_has_accepted_the_connection_is_not_dialled():
     async def story():
         agent = Agent()
         agent.accepted.add(HERE)
-        agent.seeds.use([HERE])
-        agent.seeds._found = {HERE: (HERE,)}
-        return agent.seeds._dial_lost(), len(agent.seeds._dials), agent.seeds.host_answered(HERE)
+        agent.seeds.set_seeds([HERE])
+        agent.seeds._endpoints_by_seed = {HERE: (HERE,)}
+        return (
+            agent.seeds._dial_unreached(),
+            len(agent.seeds._dial_tasks),
+            agent.seeds.is_host_up(HERE),
+        )
 
     assert asyncio.run(story()) == (True, 0, True)
 
@@ -120,8 +124,8 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Network:
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the pause between rounds, and look up names again only after many of them."""
-    monkeypatch.setattr(module, "RETRY", 0.01)
-    monkeypatch.setattr(module, "ROUNDS_REACHED", 1_000_000)
+    monkeypatch.setattr(module, "ROUND_SECONDS", 0.01)
+    monkeypatch.setattr(module, "ROUNDS_PER_LOOKUP", 1_000_000)
 
 
 @pytest.mark.parametrize("slow", [False, True], ids=["at once", "after several rounds"])
@@ -167,7 +171,7 @@ async def test_so_many_are_dialled_in_turn(monkeypatch: pytest.MonkeyPatch) -> N
     turns, over = [set[str]()], asyncio.Event()
 
     async def silent(endpoint: str) -> DialOutcome:
-        if len(turns[-1]) == DIALS_A_ROUND:
+        if len(turns[-1]) == DIALS_PER_ROUND:
             turns.append(set())
         turns[-1].add(endpoint)
         if len(turns) == 4:
@@ -175,7 +179,7 @@ async def test_so_many_are_dialled_in_turn(monkeypatch: pytest.MonkeyPatch) -> N
         return DialOutcome.SILENT
 
     monkeypatch.setattr(module, "dial", silent)
-    many = [f"127.0.0.1:{number}" for number in range(1, 2 * DIALS_A_ROUND + 2)]
+    many = [f"127.0.0.1:{number}" for number in range(1, 2 * DIALS_PER_ROUND + 2)]
     async with looking(agent, *many):
         await asyncio.wait_for(over.wait(), DEADLINE)
 
@@ -187,7 +191,7 @@ async def test_so_many_are_dialled_in_turn(monkeypatch: pytest.MonkeyPatch) -> N
 async def test_a_failed_dial_spares_a_handshake_that_began_meanwhile() -> None:
     unreachable: list[str] = []
     seeds = module.Seeds(lambda _: None, dict, unreachable.append, lambda it: it == HERE)
-    await seeds._dial(HERE)
-    await seeds._dial(LOST)
+    await seeds._dial_and_greet(HERE)
+    await seeds._dial_and_greet(LOST)
 
     assert unreachable == [LOST]

@@ -27,7 +27,7 @@ class Mesh:
         self.stalls = Stalls(
             world.replica(observer),
             now=world.hosts[observer].clock,
-            measure=lambda endpoints: dict.fromkeys(endpoints, self.traffic),
+            measure_traffic=lambda endpoints: dict.fromkeys(endpoints, self.traffic),
         )
         world.register("b", "web", "new")
 
@@ -58,7 +58,7 @@ def test_a_stall_is_logged_once_a_minute_and_so_is_its_end(mesh, caplog):
     mesh.run(5)
     (line,) = caplog.messages
     assert line.startswith("the heartbeats of b arrive, but its changes have not for 15 s")
-    assert (found(), mesh.stalls.behind_bad_path()) == ([(True, True)], {"b"})
+    assert (found(), mesh.stalls.peers_with_mtu_fault()) == ([(True, True)], {"b"})
     mesh.run(100)
     assert len(caplog.messages) == 2
 
@@ -81,7 +81,7 @@ def test_a_slower_heartbeat_lengthens_the_times(caplog):
     mesh.stalls = Stalls(
         Slower(replica),
         now=mesh.world.hosts["a"].clock,
-        measure=lambda endpoints: asked.extend(endpoints) or {},
+        measure_traffic=lambda endpoints: asked.extend(endpoints) or {},
     )
     with closing(mesh.stalls):
         mesh.run(8 * MEASURE_AFTER - 1)
@@ -110,7 +110,7 @@ def test_a_costly_measurement_is_repeated_less_often():
     mesh.stalls = Stalls(
         mesh.world.replica("a"),
         now=lambda: clock() + sum(spent),
-        measure=lambda endpoints: spent.extend(0.1 for _ in endpoints) or {},
+        measure_traffic=lambda endpoints: spent.extend(0.1 for _ in endpoints) or {},
     )
     with closing(mesh.stalls):
         mesh.run(60)
@@ -164,7 +164,7 @@ def test_a_stopped_peer_is_left_to_the_failure_detector(mesh, caplog):
 def test_an_invalid_answer_has_arrived(mesh, caplog):
     for _ in range(10):
         mesh.run(6)
-        mesh.stalls.rejected(mesh.world.replica("b").endpoint)
+        mesh.stalls.on_rejected(mesh.world.replica("b").endpoint)
 
     assert caplog.messages == []
 
@@ -187,7 +187,7 @@ def test_the_sender_knows_it_if_the_kernel_repeats_its_answer_in_vain(mesh, capl
     request = SyncRequest(1, (Want(mesh.world.replica("b").id, 3),))
     mesh.run(2)
     for _ in range(4):
-        mesh.stalls.asked("a", request)
+        mesh.stalls.on_sync_request("a", request)
         mesh.run(6)
     assert found() == [(True, True)] * is_stuck
 
