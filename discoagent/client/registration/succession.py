@@ -50,7 +50,7 @@ def supersede(
                 continue
             if former is not None and former is not held:
                 pass_on(former, held)
-                held.existed_before = _has_other_user(former, held)
+                held.existed_before = _must_stay_if_undone(former, held)
             _newest[key] = held
 
 
@@ -87,7 +87,7 @@ def pass_on(former: HeldRegistration, successor: HeldRegistration) -> None:
     former.successor = successor  # last: handles read it without a lock
 
 
-def _has_other_user(former: HeldRegistration, held: HeldRegistration) -> bool:
+def _must_stay_if_undone(former: HeldRegistration, held: HeldRegistration) -> bool:
     """Return whether the instance must stay if the call of `held` is undone."""
     if former.is_open:
         return held.existed_before or former.hold  # the keeper may not have restored it yet
@@ -140,7 +140,7 @@ def claim_late(path: str, held: HeldRegistration, now: float) -> bool:
     with _newest_lock:
         key = (path, held.row[NODE], held.key)
         if (former := _newest.get(key)) is not None:
-            if former.is_open or _has_other_user(former, held):
+            if former.is_open or _must_stay_if_undone(former, held):
                 return False
             pass_on(former, held)
         elif held.existed_before:
