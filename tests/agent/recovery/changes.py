@@ -28,7 +28,7 @@ class Clients:
         """Make one random change."""
         weights = {
             self._register: 5,
-            self._repeat_registration: 4,
+            self._repeat_registration: 6,
             self._renew: 2,
             self._update: 4,
             self._report: 2,
@@ -106,8 +106,8 @@ class Clients:
     def _register(self):
         choice = self._rng.choice
         checks = [self._check(it) for it in ("ttl", "http") if self._rng.random() < 0.4]
-        if checks and self._rng.random() < 0.3:
-            checks[0]["deregister_after_ms"] = 20_000
+        if checks and self._rng.random() < 0.4:
+            checks[0] |= {"initial": "critical", "deregister_after_ms": 20_000}
         lifetime = self._lifetime()
         if self._rng.random() < 0.15:
             self._child = self._child or self._processes.enter_context(a_process())

@@ -219,7 +219,10 @@ class _Connection:
     def receive(self):
         """Yield status and body of the answers that have arrived."""
         with contextlib.suppress(BlockingIOError):
-            self._reader.feed(self._socket.recv(2**20, socket.MSG_DONTWAIT))
+            data = self._socket.recv(2**20, socket.MSG_DONTWAIT)
+            if not data:
+                raise ConnectionResetError("the agent has closed the connection")
+            self._reader.feed(data)
         while (frame := self._reader.next()) is not None:
             _, status, body = msgpack.unpackb(frame)
             if status == FAILED:
