@@ -7,6 +7,7 @@ clocks and the servers that `http` checks ask are replaced. Nothing runs between
 import asyncio
 import contextlib
 import itertools
+import random
 import shutil
 import socket
 from types import SimpleNamespace
@@ -22,6 +23,7 @@ from discoagent.agent.local_api import connections
 from discoagent.api import zmtp
 from discoagent.client.session import error_of
 from discoagent.config.config import Config
+from discoagent.core.entry import new_incarnation
 from tests.agent.harness import scratch_directory
 from tests.agent.virtual.disks import Disks
 from tests.agent.virtual.network import Network
@@ -52,12 +54,16 @@ class Hosts:
         self.disks = Disks(monkeypatch, self.loop)
         self.agents = {}
         self.http_state = "passing"
+        self._rng = random.Random(0)
         monkeypatch.setattr(supervisor, "_prepare_process", lambda: None)
-        monkeypatch.setattr(supervisor, "RANDOM_BELOW", 1)
+        monkeypatch.setattr(supervisor, "new_incarnation", self._new_incarnation)
         monkeypatch.setattr(resume, "monotonic", self.loop.time)
         monkeypatch.setattr(connections, "time", SimpleNamespace(monotonic=self.loop.time))
         monkeypatch.setitem(Checker.__init__.__kwdefaults__, "rng", lambda: 0.5)
         monkeypatch.setattr(HttpChecks, "ask", self._answer_check)
+
+    def _new_incarnation(self, taken, wall_us, _random):
+        return new_incarnation(taken, wall_us, self._rng.getrandbits(32))
 
     def _answer_check(self, _check, _url, _barred, _names, done):
         return self.loop.call_soon(done, CheckOutcome(self.http_state, "output", "reason")).cancel
