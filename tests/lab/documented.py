@@ -18,6 +18,7 @@ WHEELS, CLONES = "/opt/wheels", "/opt/clones"
 LIBRARIES = ("click", "msgpack", "pyzmq", "aiohttp", "dnspython", "h2", "jinja2", "hatchling")
 PIP = f"[global]\nno-index = true\nfind-links = {WHEELS}\ndisable-pip-version-check = true\n"
 ENVIRONMENT = ("env", "-i", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/run")
+STRICT_UMASK = "umask 077\n"  # as on hardened hosts; the recipes must set their own
 SECONDS_MAX = 240
 
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from discoagent import __version__
-from tests.lab.documented import CLONES, bare_host, block
+from tests.lab.documented import CLONES, STRICT_UMASK, bare_host, block
 from tests.lab.local_users import KEYS, USERS, readable_secrets
 from tests.manual.documents import MANUAL
 from tests.releases.known import RELEASES, checkout
@@ -50,7 +50,7 @@ def test_an_upgrade_closes_the_keys_and_a_rollback_starts(tmp_path):
         host.do(MORE)
         assert readable_secrets(host) == {(user, key) for user in USERS for key in KEYS}
 
-        host.do(UPGRADE, today)
+        host.do(STRICT_UMASK + UPGRADE, today)
         assert readable_secrets(host) == set()
         assert host.do("discoagent --check-config") == "the configuration is valid\n"
         assert restarts_as(host) == __version__

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.lab import booted, netlab
-from tests.lab.documented import CLONES, bare_host, block
+from tests.lab.documented import CLONES, STRICT_UMASK, bare_host, block
 from tests.lab.local_users import KEYS, readable_secrets
 from tests.lab.waiting import until
 from tests.lab.xds import XDS, add_xds
@@ -132,7 +132,7 @@ def host(tmp_path_factory):
     if lacking := netlab.missing() + booted.missing():
         pytest.skip(f"missing: {', '.join(lacking)}")
     with bare_host(tmp_path_factory.mktemp("t")) as host:
-        host.do(block(README, "On your hosts", 2), f"{CLONES}/today")
+        host.do(STRICT_UMASK + block(README, "On your hosts", 2), f"{CLONES}/today")
         host.do(MORE, ETC)
         yield host
 
