@@ -120,3 +120,15 @@ def test_a_change_between_reopening_and_the_rewrite_survives_a_kill(tmp_path):
             assert store.flush(DEADLINE)
 
         assert row("acknowledged") in after_a_kill(tmp_path).entries
+
+
+def test_a_ledger_that_was_removed_during_the_fault_is_created_again(tmp_path):
+    with closing(begun(tmp_path, row("a"))) as store:
+        fail_one_write(store)
+        (tmp_path / "agent.ledger").unlink()
+        retry(store)
+        store.replace_entries([row("a")])
+        assert store.flush(DEADLINE)
+
+        assert change(store, "acknowledged") == 0
+        assert row("acknowledged") in after_a_kill(tmp_path).entries
