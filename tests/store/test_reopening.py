@@ -132,3 +132,10 @@ def test_a_ledger_that_was_removed_during_the_fault_is_created_again(tmp_path):
 
         assert change(store, "acknowledged") == 0
         assert row("acknowledged") in after_a_kill(tmp_path).entries
+
+
+def test_a_stop_warns_if_the_file_was_removed_just_before(tmp_path, caplog):
+    with closing(begun(tmp_path, row("a"))):
+        (tmp_path / "agent.db").unlink()
+
+    assert "may lack the latest changes, which are then lost: it was removed" in caplog.text
