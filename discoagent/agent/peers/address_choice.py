@@ -44,7 +44,7 @@ class Choice(NamedTuple):
 
 
 class Undecided(Enum):
-    """Why there is no choice yet."""
+    """The reason why no address can be chosen yet."""
 
     LISTEN = auto()  # wait: the cluster's beacons may still arrive on a better network
     NO_ROUTE = auto()
@@ -68,7 +68,7 @@ class Peer(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """Everything on which the address depends."""
+    """Everything on which the choice of the advertised address depends."""
 
     # The settings.
     bind: str

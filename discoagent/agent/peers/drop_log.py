@@ -115,7 +115,7 @@ class DropLog:
         self._troubles_by_kind = {kind: Troubles(kind.subject, now=now) for kind in DROP_KINDS}
 
     def report(self) -> None:
-        """Report each trouble whose counters have grown. Call it every few seconds."""
+        """Warn of each kind of drop whose counters have grown. Call it every few seconds."""
         for kind, troubles in self._troubles_by_kind.items():
             count = sum(part.get(name, 0) for part in self._counters for name in kind.counter_keys)
             if times := count - self._reported_counts[kind]:
@@ -123,6 +123,6 @@ class DropLog:
                 troubles.report(None, kind.text.format(self._budgets), kind.remedy, times=times)
 
     def close(self) -> None:
-        """End all troubles."""
+        """End the `doctor` findings about dropped data."""
         for troubles in self._troubles_by_kind.values():
             troubles.clear()

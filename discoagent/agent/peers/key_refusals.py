@@ -2,8 +2,7 @@
 
 Some refusals are harmless. An agent with several keys offers one after the other. A node that has
 missed a rotation has only the former key, until a peer brings it the new one. So the report of a
-refusal is delayed, and is dropped if a connection with that host succeeds. The host is then
-*excused*.
+refusal is delayed, and is dropped if a connection with that host succeeds.
 
 A stranger at the address of a peer is still reported, because it keeps trying. A host that gives up
 at once is only logged: it may have looked for a former peer whose address this host has now.
@@ -32,20 +31,24 @@ DELAY_TICKS_IN_ROTATION = 7  # for a node to be greeted, get the new key, and co
 
 @dataclass(slots=True)
 class _PendingRefusal:
-    ticks_left: int
+    """A refusal whose warning is still delayed."""
+
+    ticks_until_report: int
     attempts: int = 0
     attempts_at_last_tick: int = 0
     had_tick_without_attempt: bool = False  # then the host does not keep trying
 
 
 class _Members(NamedTuple):
+    """The endpoints and hosts of the cluster's members."""
+
     endpoints: set[str]
     hosts: set[str]
     absent_endpoints_by_host: dict[str, list[str]]  # until they are greeted
 
 
 class KeyRefusals:
-    """The refusals of one incarnation, until they are dropped or passed to the log."""
+    """Delays the warning about a wrong cluster key, and drops it if that host then connects."""
 
     def __init__(
         self, driver: Driver, get_keys: Callable[[], Keys], former_endpoints: Collection[str]
@@ -54,33 +57,35 @@ class KeyRefusals:
         self._driver = driver
         self._get_keys = get_keys
         self._former_endpoints = former_endpoints
-        self._pending: dict[KeyRefusal, _PendingRefusal] = {}
-        self._excused_hosts: set[str] = set()  # since the last tick
-        self._hosts_excused_last_tick: set[str] = set()
+        self._unreported_refusals: dict[KeyRefusal, _PendingRefusal] = {}
+        self._recently_accepted_hosts: set[str] = set()  # since the last tick
+        self._hosts_accepted_last_tick: set[str] = set()
         self._cached_members: _Members | None = None
 
     def on_refused(self, refusal: KeyRefusal) -> None:
-        """Process a connection that failed."""
+        """Record a connection, in either direction, that failed for its cluster key."""
         peer = refusal.peer
         if refusal.outbound:
-            is_known = peer in self._former_endpoints or peer in self._members().endpoints
+            is_known = peer in self._former_endpoints or peer in self._get_members().endpoints
             self._delay_report(refusal, DELAY_TICKS_IN_ROTATION if is_known else 0)
             return
         # Another thread reports the connections that succeed. So a success may be known before the
         # refusal that preceded it.
-        is_excused = peer in self._excused_hosts or peer in self._hosts_excused_last_tick
+        was_accepted = (
+            peer in self._recently_accepted_hosts or peer in self._hosts_accepted_last_tick
+        )
         is_rotating = len(self._get_keys().cluster) > 1
         if peer != UNKNOWN_HOST:
-            self._excuse_host(UNKNOWN_HOST)
+            self._mark_host_accepted(UNKNOWN_HOST)
         if is_rotating:
             self._greet_absent_members(peer)
-        if not is_excused:
+        if not was_accepted:
             self._delay_report(refusal, DELAY_TICKS_IN_ROTATION if is_rotating else DELAY_TICKS)
 
-    def on_admitted(self, host: str) -> None:
-        """Process that a host has connected with the right key."""
-        self._excuse_host(host)
-        self._excuse_host(UNKNOWN_HOST)
+    def on_host_authenticated(self, host: str) -> None:
+        """Drop the refusals of a host that has now connected with the right key."""
+        self._mark_host_accepted(host)
+        self._mark_host_accepted(UNKNOWN_HOST)
 
     def clear_endpoint(self, endpoint: str) -> None:
         """Drop the refusals by an endpoint that has accepted a key, or is no longer contacted."""
@@ -88,15 +93,18 @@ class KeyRefusals:
 
     def tick(self) -> None:
         """Report the refusals whose delay is over. Call it every two seconds."""
-        self._hosts_excused_last_tick, self._excused_hosts = self._excused_hosts, set()
+        self._hosts_accepted_last_tick, self._recently_accepted_hosts = (
+            self._recently_accepted_hosts,
+            set(),
+        )
         self._cached_members = None
-        for refusal, pending in list(self._pending.items()):
-            pending.ticks_left -= 1
+        for refusal, pending in list(self._unreported_refusals.items()):
+            pending.ticks_until_report -= 1
             pending.had_tick_without_attempt |= pending.attempts == pending.attempts_at_last_tick
             pending.attempts_at_last_tick = pending.attempts
-            if pending.ticks_left:
+            if pending.ticks_until_report:
                 continue
-            del self._pending[refusal]
+            del self._unreported_refusals[refusal]
             if pending.had_tick_without_attempt and not refusal.outbound:
                 self._driver.log.stray(refusal.peer, refusal.text)
             else:
@@ -104,20 +112,20 @@ class KeyRefusals:
 
     def _delay_report(self, refusal: KeyRefusal, ticks: int) -> None:
         """Count a refusal, and report it after so many ticks; at once if too many wait."""
-        if ticks and len(self._pending) < KEPT_MAX:
-            self._pending.setdefault(refusal, _PendingRefusal(ticks))
-        if refusal in self._pending:
-            self._pending[refusal].attempts += 1
+        if ticks and len(self._unreported_refusals) < KEPT_MAX:
+            self._unreported_refusals.setdefault(refusal, _PendingRefusal(ticks))
+        if refusal in self._unreported_refusals:
+            self._unreported_refusals[refusal].attempts += 1
         else:
             self._driver.log.key_refused(refusal, 1)
 
-    def _excuse_host(self, host: str) -> None:
-        self._excused_hosts.add(host)
+    def _mark_host_accepted(self, host: str) -> None:
+        self._recently_accepted_hosts.add(host)
         self._clear_refusals(host, outbound=False)
 
     def _clear_refusals(self, peer: str, *, outbound: bool) -> None:
-        for refusal in [it for it in self._pending if it.peer == peer]:
-            del self._pending[refusal]
+        for refusal in [it for it in self._unreported_refusals if it.peer == peer]:
+            del self._unreported_refusals[refusal]
         self._driver.log.key_accepted(peer, outbound=outbound)
 
     def _greet_absent_members(self, host: str) -> None:
@@ -127,8 +135,8 @@ class KeyRefusals:
         dials a node that has left. The node may also connect from an address that it does not
         advertise, so all absent nodes are greeted if the host is no member's.
         """
-        absent = self._members().absent_endpoints_by_host
-        if host in self._members().hosts:
+        absent = self._get_members().absent_endpoints_by_host
+        if host in self._get_members().hosts:
             endpoints = absent.pop(host, [])
         else:
             endpoints = [endpoint for each in absent.values() for endpoint in each]
@@ -136,7 +144,7 @@ class KeyRefusals:
         if endpoints:
             self._driver.greet(endpoints)
 
-    def _members(self) -> _Members:
+    def _get_members(self) -> _Members:
         """Return the members, which are cached until the next tick.
 
         During a rotation, each member may cause a refusal.

@@ -93,7 +93,7 @@ class Lags:
         return node in self._lag_by_node and self._lag_by_node[node].is_reported
 
     def close(self) -> None:
-        """Withdraw the reports."""
+        """End the `doctor` findings about lags."""
         self._troubles.clear()
 
     def _sample(self, node: str, position: tuple[int, ...], now: float) -> None:

@@ -145,7 +145,7 @@ class Stalls:
                     self._report_stall(key, stall, now)
 
     def close(self) -> None:
-        """Withdraw the reports."""
+        """End the `doctor` findings about stalls and lags."""
         self._mtu_troubles.clear()
         self._load_troubles.clear()
         self._lags.close()

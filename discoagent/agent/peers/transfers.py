@@ -15,7 +15,7 @@ NAMED_MAX = 3  # node names in one line of the log
 
 
 class Transfers:
-    """Follows the answers that the sync of one incarnation awaits."""
+    """Tells the sync which large answers are still arriving, so that they do not time out."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class Transfers:
         self._sending_nodes: set[str] = set()
         self._slow_sync_warning = Troubles(None, lasts=UNTIL_ENDED, now=driver.now)
 
-    def check(self) -> None:
+    def measure_arriving_answers(self) -> None:
         """Measure the connections on which the sync awaits an answer.
 
         Call it before each tick of the replica, because the tick ends overdue requests.

@@ -60,7 +60,7 @@ def play(events, keys=(NEW, OLD)):
     actions = {
         "named": lambda: refusals.on_refused(NAMED),
         "unnamed": lambda: refusals.on_refused(UNNAMED),
-        "admitted": lambda: refusals.on_admitted(NAMED.peer),
+        "admitted": lambda: refusals.on_host_authenticated(NAMED.peer),
         "look": refusals.tick,
     }
     for event in events.split() + ["look"] * DELAY_TICKS_IN_ROTATION:

@@ -32,7 +32,7 @@ def test_a_slow_first_sync_is_explained_once(caplog, each_second, is_ready, reas
     def run(seconds):
         for _ in range(round(2 * seconds)):
             world.run(0.5)
-            transfers.check()
+            transfers.measure_arriving_answers()
 
     with closing(asyncio.new_event_loop()) as loop:
         readiness = Readiness(loop)
