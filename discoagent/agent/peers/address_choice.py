@@ -81,7 +81,7 @@ class Facts:
     interface_addresses: Sequence[str] = ()  # only of the interfaces that can broadcast
     # The other hosts.
     seed_routes: Sequence[Route] = ()  # in the order of `join`
-    local_seed_source: str | None = None  # the source of the route to a seed on this host
+    address_towards_local_seed: str | None = None  # for a seed that is on this host
     peers: Sequence[Peer] = ()
     found_routes: Sequence[Route] = ()  # to the hosts that were found recently
     # The past.
@@ -151,8 +151,8 @@ def _return_to_cluster_network(facts: Facts) -> Choice | None:
         return None
     current = facts.usable_choice
     routes = [it.route for it in facts.peers if it.is_present or facts.seconds_alone is not None]
-    # If all hosts have moved to a spare network, no peer is in the usual one yet. So a node that
-    # moved there for found hosts also returns for found hosts, and the others follow it.
+    # If the whole cluster has moved to a spare network, no peer can lead it back. So a node that
+    # moved because it found hosts on the spare network returns once it finds some on the usual one.
     found_routes = facts.found_routes if current and current.reason is Reason.FOUND else ()
     if facts.default_source and Route(facts.default_source) in (*routes, *found_routes):
         return Choice(facts.default_source, Reason.PEERS)
@@ -243,8 +243,8 @@ def _is_searching(facts: Facts) -> bool:
 def _towards_reporting_peers(facts: Facts) -> Choice | None:
     """Take the source of the route to the peers that cannot reach this node.
 
-    Each peer causes only one move. Otherwise peers in separate networks would move the address back
-    and forth without end.
+    The node follows each peer's report only once. Otherwise peers in separate networks would move
+    the address back and forth without end. A further report moves it only towards most peers.
     """
     reporting = [it for it in facts.peers if it.reports_us_down]
     if not reporting or _ignores_reports(facts, reporting):
@@ -301,7 +301,7 @@ def _first_available(facts: Facts) -> Choice | None:
     candidates = [
         (facts.seed_routes[0].source if facts.seed_routes else None, Reason.SEED),
         (_most_common_source((it.route for it in facts.peers), facts.default_source), Reason.PEERS),
-        (facts.local_seed_source, Reason.SEED),
+        (facts.address_towards_local_seed, Reason.SEED),
         (facts.default_source, Reason.FALLBACK),
     ]
     # With only seeds in `join`, there is no last resort: the agent waits for the route to a seed.

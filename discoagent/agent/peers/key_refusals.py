@@ -58,8 +58,8 @@ class KeyRefusals:
         self._get_keys = get_keys
         self._former_endpoints = former_endpoints
         self._unreported_refusals: dict[KeyRefusal, _PendingRefusal] = {}
-        self._recently_accepted_hosts: set[str] = set()  # since the last tick
-        self._hosts_accepted_last_tick: set[str] = set()
+        self._recently_excused_hosts: set[str] = set()  # since the last tick
+        self._hosts_excused_last_tick: set[str] = set()
         self._cached_members: _Members | None = None
 
     def on_refused(self, refusal: KeyRefusal) -> None:
@@ -71,21 +71,19 @@ class KeyRefusals:
             return
         # Another thread reports the connections that succeed. So a success may be known before the
         # refusal that preceded it.
-        was_accepted = (
-            peer in self._recently_accepted_hosts or peer in self._hosts_accepted_last_tick
-        )
+        is_excused = peer in self._recently_excused_hosts or peer in self._hosts_excused_last_tick
         is_rotating = len(self._get_keys().cluster) > 1
         if peer != UNKNOWN_HOST:
-            self._mark_host_accepted(UNKNOWN_HOST)
+            self._excuse_host(UNKNOWN_HOST)
         if is_rotating:
             self._greet_absent_members(peer)
-        if not was_accepted:
+        if not is_excused:
             self._delay_report(refusal, DELAY_TICKS_IN_ROTATION if is_rotating else DELAY_TICKS)
 
     def on_host_authenticated(self, host: str) -> None:
         """Drop the refusals of a host that has now connected with the right key."""
-        self._mark_host_accepted(host)
-        self._mark_host_accepted(UNKNOWN_HOST)
+        self._excuse_host(host)
+        self._excuse_host(UNKNOWN_HOST)
 
     def clear_endpoint(self, endpoint: str) -> None:
         """Drop the refusals by an endpoint that has accepted a key, or is no longer contacted."""
@@ -93,8 +91,8 @@ class KeyRefusals:
 
     def tick(self) -> None:
         """Report the refusals whose delay is over. Call it every two seconds."""
-        self._hosts_accepted_last_tick, self._recently_accepted_hosts = (
-            self._recently_accepted_hosts,
+        self._hosts_excused_last_tick, self._recently_excused_hosts = (
+            self._recently_excused_hosts,
             set(),
         )
         self._cached_members = None
@@ -119,8 +117,9 @@ class KeyRefusals:
         else:
             self._driver.log.key_refused(refusal, 1)
 
-    def _mark_host_accepted(self, host: str) -> None:
-        self._recently_accepted_hosts.add(host)
+    def _excuse_host(self, host: str) -> None:
+        """Drop a host's refusals as harmless, and ignore its further ones for up to two ticks."""
+        self._recently_excused_hosts.add(host)
         self._clear_refusals(host, outbound=False)
 
     def _clear_refusals(self, peer: str, *, outbound: bool) -> None:

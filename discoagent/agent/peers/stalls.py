@@ -151,7 +151,7 @@ class Stalls:
         self._lags.close()
 
     def _update_from_syncs(self, missing: Mapping[str, tuple[int, ...]], now: float) -> None:
-        """End the inbound stalls whose sync has progressed, and begin one for each other sync."""
+        """End the inbound stalls whose sync has progressed; begin one for each sync without one."""
         for key, stall in list(self._stalls.items()):
             if key.direction is _Direction.IN and missing.get(key.node) != stall.sync_position:
                 progress = self._replica.progress(key.node)

@@ -29,7 +29,7 @@ class Transfers:
         """
         self._driver, self._readiness, self._measure_arrivals = driver, readiness, measure_arrivals
         self._awaited_answers_at_last_check = False
-        self._first_request_at = inf
+        self._awaiting_sync_since = inf
         self._received_bytes = 0  # of large answers, since the first request
         self._sending_nodes: set[str] = set()
         self._slow_sync_warning = Troubles(None, lasts=UNTIL_ENDED, now=driver.now)
@@ -51,10 +51,10 @@ class Transfers:
 
     def _explain_slow_start(self, arrived: Mapping[str, int]) -> None:
         now = self._driver.now()
-        self._first_request_at = min(self._first_request_at, now)
+        self._awaiting_sync_since = min(self._awaiting_sync_since, now)
         self._received_bytes += sum(arrived.values())
         self._sending_nodes.update(arrived)
-        seconds = now - self._first_request_at
+        seconds = now - self._awaiting_sync_since
         if seconds < SLOW_SECONDS or not (missing := self._driver.replica.missing()):
             return
         text = f"not ready yet: the entries of {_format_names(missing)} are still missing"

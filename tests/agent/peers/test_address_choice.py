@@ -83,7 +83,7 @@ CASES = [
     ("link-local after the default route", BEACON, [{"interface_addresses": [LINK, LAN]}], LAN),
     ("the first seed", PLAIN, [seeds(ON_STORAGE, ON_LAN)], STORAGE),
     ("a seed in IPv6", PLAIN, [{"bind": "::"}, seeds(Route(SIX, is_direct=False))], SIX),
-    ("a seed on this host", SEEDED, [{"local_seed_source": LOOPBACK}], LOOPBACK),
+    ("a seed on this host", SEEDED, [{"address_towards_local_seed": LOOPBACK}], LOOPBACK),
     ("a seed without a route", SEEDED, [ONLY_LINK], NO_ROUTE),
     ("the same beside a source", BEACON, [BARE, seeds()], LOOPBACK),
     ("the first peer", PLAIN, [{"current_choice": NEW.current_choice}, sees(ON_STORAGE)], STORAGE),
