@@ -7,7 +7,7 @@ A failure prints the seed, the steps, and the cause of each `missed`.
 import pytest
 
 from discoagent.client._async import multiplexing
-from discoagent.phoenix import session
+from discoagent.phoenix import hub, session
 from discoagent.phoenix.relays import Relay
 from tests.adapters.phoenix_model import HOME, PEER
 from tests.adapters.phoenix_world import World, world_of
@@ -50,6 +50,8 @@ async def test_sockets_agree_with_the_model(monkeypatch, seed, repeats):
     print(f"seed {seed}")
     monkeypatch.setattr(multiplexing, "NAMES_MAX", 3)  # so that resuming takes several requests
     monkeypatch.setattr(session, "LAST_PUSHES_SECONDS", DEADLINE)
+    monkeypatch.setattr(session, "UNREAD_FRAME_SECONDS", DEADLINE)  # no frame is buffered here
+    monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 2 * DEADLINE)  # joins wait for a whole restart
     async with world_of(seed) as world:
         note_causes(monkeypatch, world)
         faults = FAULTS * repeats
