@@ -356,6 +356,8 @@ class World:
         for topic in self._some_watched(4 * self._model.excuses.has_diffs):
             await self._untrack(await self._track(node, topic))
         await self._steps(8)
+        # Until then, a stop of the other agent rightly causes `agent-away`.
+        await asyncio.to_thread(self._cluster[node].wait_caught_up)
 
     async def partition(self):
         for topic in self._some_watched(2):

@@ -59,13 +59,8 @@ def restart(cluster, node, sent, ending=signal.SIGTERM):
     wait_for_more(sent)
     cluster[node].stop(ending)
     wait_for_more(sent)
-    wait_caught_up(cluster.start(node))
+    cluster.start(node).wait_caught_up()
     wait_for_more(sent)
-
-
-def wait_caught_up(agent):
-    with agent.raw() as raw:
-        raw.watch(caught_up=True).until(lambda event: event.kind == "caught-up")
 
 
 def until_end(events):
@@ -189,7 +184,7 @@ def test_rows_beyond_the_credit_a_second_restart_and_a_node_that_has_left():
         for _ in range(2):
             send(cluster["b"], *events)
             cluster["b"].stop()
-            wait_caught_up(cluster.start("b", join=[]))
+            cluster.start("b", join=[]).wait_caught_up()
             send(cluster["b"], "local", "end")
             assert until_end(names(messages)) == [*events, "local"]
             assert not (cluster["b"].state / "listeners").exists()
