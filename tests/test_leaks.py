@@ -6,7 +6,16 @@ import sys
 from tests.processes import Running
 
 TESTS = """
-import gc, socket, zmq
+import gc, socket, weakref, zmq
+
+def test_leaves_garbage_without_a_descriptor():
+    global garbage
+    gc.disable()
+    def cycle(): pass
+    cycle.itself, garbage = cycle, weakref.ref(cycle)
+
+def test_that_caused_no_collection():
+    assert garbage() is not None
 
 def test_leaks():
     cycle = [socket.socket()]
