@@ -91,10 +91,8 @@ class KeyRefusals:
 
     def tick(self) -> None:
         """Report the refusals whose delay is over. Call it every two seconds."""
-        self._hosts_excused_last_tick, self._recently_excused_hosts = (
-            self._recently_excused_hosts,
-            set(),
-        )
+        self._hosts_excused_last_tick = self._recently_excused_hosts
+        self._recently_excused_hosts = set()
         self._cached_members = None
         for refusal, pending in list(self._unreported_refusals.items()):
             pending.ticks_until_report -= 1

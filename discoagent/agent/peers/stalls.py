@@ -182,10 +182,8 @@ class Stalls:
                 self._end_stall(key)
             else:
                 contacts[key] = contact
-                was_late, stall.is_heartbeat_late = (
-                    stall.is_heartbeat_late,
-                    contact.silence > late_after,
-                )
+                was_late = stall.is_heartbeat_late
+                stall.is_heartbeat_late = contact.silence > late_after
                 if stall.is_heartbeat_late and not was_late:
                     stall.disturbed_at.append(now)
                 if paused and not stall.blames_mtu:  # our own pause has stopped the sync
@@ -210,9 +208,8 @@ class Stalls:
             stall.disturbed_at.extend([now] * min(traffic.heartbeats_lost, DISTURBANCES_MAX + 1))
             if traffic.answer_is_stuck:
                 stall.retransmitted_at = now
-            if (
-                traffic.received if key.direction is _Direction.IN else traffic.delivered
-            ) >= PROGRESS_BYTES:
+            progress = traffic.received if key.direction is _Direction.IN else traffic.delivered
+            if progress >= PROGRESS_BYTES:
                 self._end_stall(key)  # a large answer is on its way over a slow path
 
     def _report_stall(self, key: _StallKey, stall: _Stall, now: float) -> None:
