@@ -32,7 +32,9 @@ def test_innocent():
 
 def test_a_leaked_socket_fails_its_own_test_only(tmp_path):
     (tmp_path / "test_it.py").write_text(TESTS)
-    options = ["-p", "tests.leaks", "-p", "no:cacheprovider", "-W", "error", "-rfE", str(tmp_path)]
+    # As in this suite. With `-p`, its hooks would run within pytest's capture.
+    (tmp_path / "conftest.py").write_text('pytest_plugins = ["tests.leaks"]')
+    options = ["-p", "no:cacheprovider", "-W", "error", "-rfE", str(tmp_path)]
 
     with Running(
         [sys.executable, "-m", "pytest", *options],
