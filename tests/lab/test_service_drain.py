@@ -188,6 +188,7 @@ def test_a_unit_outlasts_faults_of_the_agent_and_its_own_crash(host):
         systemctl(host, "stop", REDIS)
         assert_stopped_cleanly(host, REDIS)
         host.check("systemctl", "start", REDIS.unit, registering(REDIS))
+    wait_for_jobs(host)  # the agent's first start restarts the registering unit
     wait_until_passing(host, REDIS)
     (db,) = host.told("list", "db")
     assert [it["kind"] for it in db["checks"]] == ["tcp"]
