@@ -5,6 +5,8 @@ the topic and the id of the meta, which is unique on this node; the presence key
 a presence key can have many metas, and a meta has the same id after a restart of the agent.
 """
 
+import os
+
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RetrackCall, TrackCall, UntrackCall
 from discoagent.agent.local_api.queries import body_of
@@ -30,7 +32,7 @@ class TrackedMetas:
     def track(self, call: TrackCall, asker: ClientCredentials) -> tuple[Row, bool]:
         """Add a meta, or repeat its registration; return its row, and whether it existed before."""
         ownership = self._entries.ownership(call.lifetime, call.wrapper, asker)
-        key = (Kind.PRESENCE, call.topic, meta_id(self._named(call)))
+        key = self._free_key(call.topic) if call.id is None else _key_of(call.topic, call.id)
         before = self._entries.get(key)
         if before is None:
             return self._add(call, key, ownership)
@@ -47,14 +49,14 @@ class TrackedMetas:
             field="id",
         )
 
-    def _named(self, call: TrackCall) -> tuple[int, int]:
-        """Return the id of the meta: the given one, or its first ref."""
-        latest = self._entries.next_ref
-        if call.id is None:
-            return latest
-        if call.id[0] == latest[0] and call.id >= latest:
-            raise InvalidRequest(f"id: there is no meta {meta_id(call.id)} yet", field="id")
-        return call.id
+    def _free_key(self, topic: str) -> Key:
+        """Return the key for a meta without an id: by its first ref, unless a client chose that."""
+        incarnation, number = self._entries.next_ref
+        while True:
+            key = _key_of(topic, (incarnation, number))
+            if self._entries.get(key) is None and untracked(key) not in self._entries.tombstones:
+                return key
+            number = int.from_bytes(os.urandom(6)) + 1  # a client could take any predictable one
 
     def _add(self, call: TrackCall, key: Key, ownership: Ownership) -> tuple[Row, bool]:
         self._entries.check_room("topic", ownership.owner)
@@ -125,13 +127,17 @@ class TrackedMetas:
                 kind="other-node",
                 field="id",
             )
-        entry = self._entries.get((Kind.PRESENCE, topic, meta_id(named.ref)))
+        entry = self._entries.get(_key_of(topic, named.ref))
         if named.node is not None and (entry is None or ref_of(entry) != named.ref):
             entry = self._refs.find(topic, named.ref)
         if entry is None:
             raise NoInstance(f"{shorten(topic)}: there is no meta {named.said} here", field="id")
         self._entries.check_may_change(asker, entry, f"the meta {named.said}")
         return entry
+
+
+def _key_of(topic: str, name: tuple[int, int]) -> Key:
+    return Kind.PRESENCE, topic, meta_id(name)
 
 
 def _pack(call: TrackCall, ownership: Ownership, stamp: Stamp) -> bytes:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from discoagent.agent.registry import meta_refs, quotas
 from discoagent.agent.registry.entries import Entries
 from discoagent.api import rules
@@ -239,15 +241,33 @@ def test_an_id_belongs_to_its_owner() -> None:
     in_world(story)
 
 
-def test_future_ids_are_refused() -> None:
-    """No client can take the id of another client's next meta."""
+def test_a_chosen_id_may_begin_with_the_incarnation():
+    """An incarnation's number is a time up to a second ahead, which a client's clock can hit."""
 
-    async def story(world: World) -> None:
-        for clock in (2, 99):
-            error = refusal(world, "track", topic="room", key="x", id=f"5000.{clock}")
-            assert (type(error), error.field) == (InvalidRequest, "id")
-        row, _ = world.tracked.track(_call("room", "alice"), ME)
-        assert row[1] == f"5000.{2:012d}"
+    async def story(world):
+        world.ask("track", topic="room", key="alice", id="5000.432052332807")
+        assert [it.id for it in world.replica.own if it.shown] == ["5000.432052332807"]
+
+    in_world(story)
+
+
+@pytest.mark.parametrize("is_untracked", [False, True])
+def test_a_chosen_id_does_not_affect_the_meta_that_would_have_got_it(is_untracked):
+    """Nor does its tombstone, which would refuse that meta's restoration."""
+
+    async def story(world):
+        taken = f"5000.{4 if is_untracked else 3:012d}"
+        first = world.ask("track", topic="room", key="eve", id=taken)
+        if is_untracked:
+            world.ask("untrack", topic="room", id=first.ref)
+
+        row, existed = world.tracked.track(_call("room", "alice"), ME)
+
+        assert Tracked.from_row(row).ref.endswith(taken)
+        assert (row[1] != taken, existed) == (True, False)
+        for name in (Tracked.from_row(row).ref, row[1]):
+            assert world.ask("retrack", topic="room", id=name, meta={"by": name}).key == "alice"
+        assert sorted(metas(world)) == (["alice"] if is_untracked else ["alice", "eve"])
 
     in_world(story)
 
