@@ -1,5 +1,0 @@
-"""`python -m discoagent.daemon`."""
-
-from discoagent.agent.command import main
-
-main()
