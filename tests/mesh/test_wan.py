@@ -8,11 +8,11 @@ import time
 
 import pytest
 
-from discoagent import endpoints
 from discoagent.core.limits import WAN_FRAME_BYTES_MAX
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict, DiscoError
 from discoagent.mesh.wan_faults import remedy_for
+from discoagent.system import resolver
 from tests.machines.probes import needs_ipv6
 from tests.mesh.gateways import KEY, OTHER_KEY, Gateway, Relay
 from tests.mesh.peers import Peer, no_descriptor_left, peers
@@ -127,12 +127,13 @@ async def test_a_name_is_looked_up_until_it_leads_to_a_gateway(monkeypatch):
             raise OSError("no such name")
         return [Endpoint(host, endpoint.port) for host in hosts]
 
-    monkeypatch.setattr(endpoints, "addresses", addresses)
+    monkeypatch.setattr(resolver, "addresses", addresses)
     monkeypatch.setattr("discoagent.mesh.wan_link.LOOKUP_INTERVAL", 0.01)
     with Gateway() as east, Gateway() as west:
         address = f"west.test:{west.bound.port}"
         east.read("hangs.test:1", address)
-        await until(lambda: "is an unknown name: no such name" in east.error("west", address))
+        unknown = "is an unknown name: cannot look up 'west.test': no such name"
+        await until(lambda: unknown in east.error("west", address))
         hosts[:] = ["127.0.0.2"]
         await until(lambda: "refuses" in east.error("west", address))
         hosts[:] = ["127.0.0.3", "127.0.0.1"]
