@@ -1,7 +1,7 @@
 """Consul's definitions of services and checks in our terms, from HTTP and from files. Pure.
 
 Values that Consul takes and that are beyond our limits, such as a timeout of an hour, are brought
-within them. So are those that the doors up to 0.2.0 ignored: they give a warning at most.
+within them, with a warning at most.
 """
 
 import re

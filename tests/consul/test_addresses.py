@@ -70,10 +70,10 @@ def test_another_order_is_no_change():
 
 @pytest.mark.parametrize(
     ("keys", "length", "kept", "said"),
-    [(0, 600, ["a"], "all URLs together"), (62, 1, [], "Meta has too many keys")],
+    [(0, 600, ["a"], "all URLs together"), (63, 1, [], "Meta has too many keys")],
 )
 def test_a_tagged_url_without_room_gives_a_warning(keys, length, kept, said):
-    """Releases took such a registration, so it may not be refused."""
+    """Consul takes such a registration, so it may not be refused."""
     url, meta = "http://a/" + "b" * length, {f"k{it}": "" for it in range(keys)}
     found = service(Meta=meta, TaggedAddresses=tagged(a=url, b=url))
 

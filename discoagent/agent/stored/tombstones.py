@@ -1,8 +1,7 @@
 """Tombstones: the latest entries that were ended or replaced, perhaps unknown to their client.
 
 That client registers its entry again after a restart of the agent, which must refuse it.
-Tombstones are stored, but never replicated. Each is a name; earlier releases keep those that they
-do not know.
+Tombstones are stored, but never replicated. Each is a name.
 """
 
 from collections.abc import Iterator
