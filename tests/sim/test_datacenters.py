@@ -525,18 +525,18 @@ def test_a_new_view_shows_a_restarting_node_that_one_source_has_lost() -> None:
 
 
 def test_only_exports_cross_and_no_import() -> None:
-    """East reads west, which reads north. All three have a node `a`, and an earlier release."""
+    """East reads west, which reads north. All three have a node `a`."""
     reads = ("east", "west"), ("west", "north")
-    world, east, west, _ = two(reads=reads, agents=("a", "b", "old"), thorough=True)
+    world, east, west, _ = two(reads=reads, agents=("a", "b", "c"), thorough=True)
     world.sites["north"].register("a", "web", "n1")
-    west.register("old", "api-v2", "x")
+    west.register("c", "api-v2", "x")
     west.register("a", "db", "secret")
     west.register("a", "web", "room", kind=Kind.PRESENCE)
     services, topics = east.watch("b", "west"), east.watch("b", "west", kind=Kind.PRESENCE)
     of_north = west.watch("g1", "north")
     world.settle()
 
-    assert services.shown == ["api-v2/x@old", *BOTH]
+    assert services.shown == ["api-v2/x@c", *BOTH]
     assert (topics.shown, of_north.shown) == (["web/room@a"], ["web/n1@a"])
 
 
@@ -554,7 +554,6 @@ def test_local_events_are_the_same_without_gateways() -> None:
     def local_events(*, gateways: bool) -> list[list[str]]:
         world = Datacenters(1, WanProfile(reads=(("east", "west"), ("west", "east"))))
         for agent in world.agents:
-            agent.old = not gateways
             agent.role = agent.role if gateways else None
         world.start()
         for here, there in world.wan.reads if gateways else ():

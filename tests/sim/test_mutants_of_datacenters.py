@@ -288,8 +288,8 @@ BY_CHECK = {
         stories.test_a_short_cut_causes_only_the_differences,
     ),
     "only exports cross": (bug(Exporter, "_exports", "self._matches[kind](name)", "1"), exports),
-    "earlier releases get nothing new": (
-        bug(Federation, "flush", "self._replica.gateway_at(node)", '"old:7000"'),
+    "only gateways are asked": (
+        bug(Federation, "flush", "self._replica.gateway_at(node)", '"c:7000"'),
         exports,
     ),
 }

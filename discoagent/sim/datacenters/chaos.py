@@ -41,7 +41,7 @@ class SiteChaos:
                 continue
             for service in (*SERVICES, "Web"):
                 site.register(agent.name, service, "s0")
-            if self._remotes and not agent.old:
+            if self._remotes:
                 site.watch(agent.name, rng.choice(self._remotes), rng.choice(("", "web")))
                 if rng.random() < 0.5:
                     self._watch(agent)
@@ -73,7 +73,7 @@ class SiteChaos:
         self._site.watch(agent.name, rng.choice(self._remotes), name, kind)
 
     def _come_or_go(self) -> None:
-        agent = self._rng.choice([it for it in self._site.agents.values() if not it.old])
+        agent = self._rng.choice(list(self._site.agents.values()))
         if len(agent.watches) < self._rng.randint(1, WATCHES_EACH_MAX):
             self._watch(agent)
         else:

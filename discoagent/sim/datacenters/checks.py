@@ -47,7 +47,7 @@ class Checks:
 
     def polled(self, agent: Agent, effect: PollReceived) -> None:
         """Check a message from the mesh."""
-        earlier_releases_get_nothing_new(agent, effect)
+        only_gateways_are_asked(agent, effect)
 
     def exported(self, agent: Agent, tell: Tell) -> None:
         """Check an answer on the WAN."""
@@ -378,11 +378,11 @@ def only_exports_cross(agent: Agent, tell: Tell) -> None:
                 raise failure(only_exports_cross, agent, f"{entry}")
 
 
-def earlier_releases_get_nothing_new(agent: Agent, effect: PollReceived) -> None:
-    """Only gateways get an Ask, and an agent of an earlier release gets no Tell either."""
-    if agent.old or (agent.role is None and isinstance(effect.message, PackedAsk)):
+def only_gateways_are_asked(agent: Agent, effect: PollReceived) -> None:
+    """Only gateways get an Ask."""
+    if agent.role is None and isinstance(effect.message, PackedAsk):
         detail = f"{type(effect.message).__name__} from {effect.sender}"
-        raise failure(earlier_releases_get_nothing_new, agent, detail)
+        raise failure(only_gateways_are_asked, agent, detail)
 
 
 def _is_exported(patterns: Iterable[str], name: str) -> bool:
