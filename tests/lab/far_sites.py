@@ -81,6 +81,6 @@ class FarSites:
 
 @contextlib.contextmanager
 def far_sites(link: Link, codes: Mapping[int, Code] | None = None) -> Iterator[FarSites]:
-    """Run the two datacenters. `codes` has earlier releases by the number of their host."""
+    """Run the two datacenters. `codes` has releases by the number of their host."""
     with Cluster(5, arp_passes=True) as cluster:
         yield FarSites(cluster, link, codes or {})

@@ -9,7 +9,7 @@ from tests.lab.netlab import SWITCH
 from tests.lab.test_addresses import CONFIG
 from tests.lab.test_beacon import Lan
 from tests.lab.waiting import DEADLINE, until, watched
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 from tests.releases.running import Code
 from tests.soak import in_soak
 
@@ -17,7 +17,6 @@ pytestmark = pytest.mark.lab
 
 LAN, STORAGE, RENUMBERED, LINK_LOCAL = "10.77.0", "10.50.0", "10.88.0", "169.254.7"
 MET_AGAIN = 30.0
-OLD = next(it for it in RELEASES if it.version == "0.5.0")
 
 
 class Networks(Lan):
@@ -73,7 +72,7 @@ class Networks(Lan):
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    return Code(checkout(OLD, tmp_path_factory.mktemp("old")), OLD.version)
+    return Code(checkout(PREVIOUS, tmp_path_factory.mktemp("old")), PREVIOUS.version)
 
 
 @pytest.mark.parametrize("start", [0, *(in_soak(it) for it in range(1, 20))])
@@ -247,13 +246,9 @@ def test_an_upgrade_moves_no_node_and_the_releases_form_one_cluster(old):
             2, flags=["--bind", f"{LAN}.2:7800"], join=["beacon", f"{STORAGE}.1:7800"], code=old
         )
         lan.wait_until_on(STORAGE, LAN)
-        lan.ctl(1, "register", "web", "--port", "80", "--static")
         lan.wait_until_stored()
 
-        lan.restart(1)  # it learns its address from its instance
-        lan.wait_until_on(STORAGE, LAN)
-        lan.ctl(1, "deregister", "web-80")
-        lan.restart(1)  # it has stored the address by now
+        lan.restart(1)
         lan.wait_until_on(STORAGE, LAN)
         assert lan.changes_of(1) == []
 
@@ -264,7 +259,7 @@ def test_an_upgrade_moves_no_node_and_the_releases_form_one_cluster(old):
 
 @pytest.mark.soak
 @pytest.mark.parametrize("network", [LAN, STORAGE])
-def test_a_new_host_joins_an_earlier_release_and_its_upgrade_moves_nobody(old, network):
+def test_a_new_host_joins_the_previous_release_and_its_upgrade_moves_nobody(old, network):
     with Networks(3) as lan:
         lan.add_storage()
         lan.ip(SWITCH, f"link set br{int(network == LAN)} down")

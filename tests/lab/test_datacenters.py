@@ -32,12 +32,9 @@ from tests.lab.sites import (
 from tests.lab.waiting import SLACK, until, watched
 from tests.leaks import leaving_no_child
 from tests.processes import Running
-from tests.releases.known import RELEASES, checkout
-from tests.releases.running import REJECTED, Code
 
 pytestmark = pytest.mark.lab
 
-OLD = next(it for it in RELEASES if it.commit == "6551417")
 PORTS = {"east": 81, "west": 82, "north": 83}
 SECRET = "not for others"
 PROMISED = 5.0  # seconds for a dead host to be removed, and for a WAN to be used again
@@ -53,10 +50,10 @@ def no_child_is_left():
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory):
+def shared():
     if lacking := netlab.missing():
         pytest.skip(f"missing: {', '.join(lacking)}")
-    with Sites(Code(checkout(OLD, tmp_path_factory.mktemp("old")), OLD.version)) as sites:
+    with Sites() as sites:
         for name, port in PORTS.items():
             disco = sites[name, "a"].disco
             disco.register("web", id="web", port=port, static=True)
@@ -64,27 +61,18 @@ def shared(tmp_path_factory):
             disco.register("db", meta={"note": SECRET}, static=True)
             disco.track("room:1", name, static=True)
             disco.track("staff", SECRET, static=True)
-        sites["west", "old"].disco.register("web", id="web", port=80, static=True)
-        until(lambda: "web/web@old" in sites.exported("west"), "the instance of the old agent")
         yield sites
 
 
 @pytest.fixture
 def sites(shared, request):
-    """The datacenters, whole. Whatever the test does, the old agent learns nothing of them."""
+    """The datacenters, whole."""
     shared.wait_until_whole()
     failed = request.session.testsfailed
     yield shared
     if request.session.testsfailed > failed:
         print(*shared.said(), sep="\n")
         shared.restore()
-    old = shared["west", "old"]
-    status = old.disco.status()
-    assert status["version"] == OLD.version
-    assert [it for it, n in status["counters"].items() if n and it.split(".")[-1] in REJECTED] == []
-    until(lambda: old.listing() == shared["west", "a"].listing(), "the old agent to agree")
-    assert {it.port for it in old.disco.list("web")} == {80, PORTS["west"]}
-    assert old.disco.list("east-shop", "north-shop", all=True) == []
 
 
 def measured(what, seconds):
@@ -103,7 +91,6 @@ def test_each_datacenter_shows_the_exports_of_the_others(sites):
     """The same names are in all three."""
     for here, there in PAIRS:
         disco = sites[here, "a"].disco
-        old = {("web/web@old", 80)} if there == "west" else set()
         shop = f"{there}-shop/{there}-shop@a"
 
         found = disco.list(dc=there)
@@ -111,7 +98,6 @@ def test_each_datacenter_shows_the_exports_of_the_others(sites):
         assert {(it.name, it.port) for it in found} == {
             ("web/web@a", PORTS[there]),
             (shop, None),
-            *old,
         }
         assert {it.datacenter for it in found} == {there}
         assert [it["topic"] for it in disco.presence(dc=there)] == ["room:1"]

@@ -18,7 +18,7 @@ from tests.lab.relay import Link
 from tests.lab.sites import WAN_KEY
 from tests.lab.waiting import DEADLINE, SLACK, until
 from tests.processes import Running
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 from tests.releases.running import Code
 from tests.soak import in_soak
 
@@ -26,7 +26,6 @@ pytestmark = pytest.mark.lab
 
 NARROW = Link(rtt_ms=80, bits_per_second=1_000_000)
 LARGE = 2_000
-OLD = next(it for it in RELEASES if it.version == "0.9.0")
 
 
 def listed(sites, service, **arguments):
@@ -132,9 +131,9 @@ def test_a_far_datacenter(rtt_ms):
     [EAST_GATEWAYS, in_soak(WEST_GATEWAYS), in_soak((READER,)), in_soak((1, 4))],
     ids=["importers", "exporters", "reader", "one on each side"],
 )
-def test_mixed_with_the_release_of_large_pages(old, tmp_path):
+def test_mixed_with_the_previous_release(old, tmp_path):
     """Old importers read new answers on the WAN, and the new reader reads theirs."""
-    code = Code(checkout(OLD, tmp_path), OLD.version)
+    code = Code(checkout(PREVIOUS, tmp_path), PREVIOUS.version)
     with far_sites(Link(rtt_ms=80), dict.fromkeys(old, code)) as sites, sites.client() as disco:
         sites.register("api", 20)
         sites.register("web", LARGE)

@@ -14,12 +14,11 @@ from tests.lab.cluster import Cluster, names, now, told
 from tests.lab.hosts import SOCKET
 from tests.lab.relay import Link
 from tests.lab.waiting import DEADLINE, until
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 from tests.releases.running import Code
 
 pytestmark = pytest.mark.lab
 
-(OLD,) = (it for it in RELEASES if it.version == "0.9.0")
 KEY, KEY_FILE = ClusterKey.new(), "/run/cluster.key"
 FAR = 2  # the host behind the link; host 1 is the seed
 QUIET_SECONDS = Timing().down_after + 1
@@ -190,8 +189,8 @@ def test_a_key_rotation_causes_no_event(size, rtt_ms, tmp_path):
 
 @pytest.mark.soak
 @pytest.mark.parametrize("old_host", [1, FAR])
-def test_mixed_with_an_earlier_release(old_host, tmp_path, tmp_path_factory):
-    codes = {old_host: Code(checkout(OLD, tmp_path_factory.mktemp("old")), OLD.version)}
+def test_mixed_with_the_previous_release(old_host, tmp_path, tmp_path_factory):
+    codes = {old_host: Code(checkout(PREVIOUS, tmp_path_factory.mktemp("old")), PREVIOUS.version)}
     with joined(2, Link(300, bits_per_second=1e6), codes) as (cluster, _):
         assert_single_return(cluster)
         assert_quiet_restart(cluster, cluster[FAR], codes.get(FAR))

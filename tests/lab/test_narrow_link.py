@@ -9,12 +9,11 @@ from tests.lab.cluster import Cluster
 from tests.lab.netlab import NetLab
 from tests.lab.waiting import until
 from tests.processes import Running
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 from tests.releases.running import Code
 
 pytestmark = pytest.mark.lab
 
-(OLD,) = (it for it in RELEASES if it.version == "0.7.0")
 SOAK = (pytest.mark.soak, pytest.mark.timeout(900))
 NEWCOMER = 3
 LARGE = [f"{number:02}" + "x" * 50 for number in range(40)]  # 2 KB of tags
@@ -45,14 +44,14 @@ with socket.create_connection(("{NetLab.ipv4(1)}", 8000)) as end:
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    return Code(checkout(OLD, tmp_path_factory.mktemp("old")), OLD.version)
+    return Code(checkout(PREVIOUS, tmp_path_factory.mktemp("old")), PREVIOUS.version)
 
 
 def start(cluster, host, code=None):
     host.start_with("--insecure", "--bind", host.endpoint, "--join", cluster.seeds[0], code=code)
 
 
-def answers_until_ready(cluster, code, instances):
+def answers_until_ready(cluster, instances):
     """Let the newcomer join; return the bytes that were sent to it, and its log."""
 
     def sent():
@@ -60,17 +59,17 @@ def answers_until_ready(cluster, code, instances):
         return int(re.search(r"bytes (\d+)", table)[1])
 
     newcomer, before = cluster[NEWCOMER], sent()
-    start(cluster, newcomer, code)
+    start(cluster, newcomer)
     log = newcomer.agent.lines
     until(lambda: any("ready node=" in line for line in log), "the newcomer to be ready", 600)
     assert len(newcomer.listing()) == instances
     return sent() - before, log
 
 
-def narrow_sync(old, counts, tags, newcomer=None):
+def narrow_sync(old, counts, tags):
     """Return the bytes of a sync as a multiple of those over a wide link, and the newcomer's log.
 
-    The seed runs an earlier release. Both hosts hold all instances, so each could be asked.
+    The seed runs the previous release. Both hosts hold all instances, so each could be asked.
     """
     with Cluster(NEWCOMER) as cluster:
         lab = cluster.lab
@@ -81,7 +80,7 @@ def narrow_sync(old, counts, tags, newcomer=None):
             for number in range(count):
                 host.disco.register("web", id=str(number), tags=tags, static=True)
         until(lambda: all(len(it.listing()) == sum(counts) for it in cluster.running()), "one view")
-        state, _ = answers_until_ready(cluster, newcomer, sum(counts))
+        state, _ = answers_until_ready(cluster, sum(counts))
         cluster[NEWCOMER].leave()
         cluster[NEWCOMER].lose_state()
 
@@ -90,7 +89,7 @@ def narrow_sync(old, counts, tags, newcomer=None):
             server.line("listening")
             with Running(lab.command(NEWCOMER, [sys.executable, "-c", DOWNLOAD])) as download:
                 download.line("downloading")
-                sent, log = answers_until_ready(cluster, newcomer, sum(counts))
+                sent, log = answers_until_ready(cluster, sum(counts))
                 server.kill()
         print(f"{sent:,} bytes were sent for a state of {state:,}", *log, sep="\n")
         return sent / state, log
@@ -107,10 +106,3 @@ def test_a_sync_beside_a_download(old, counts, tags):
     assert ratio <= 1.5
     assert [it for it in log if re.search("not ready yet: .* arrive from h1.* kbit/s", it)]
     assert not [it for it in log if "MTU" in it]
-
-
-@pytest.mark.soak
-@pytest.mark.timeout(900)
-def test_a_newcomer_of_an_earlier_release_still_gets_its_state(old):
-    """It repeats its requests, so only its complete list is demanded."""
-    narrow_sync(old, (300, 300), LARGE, newcomer=old)

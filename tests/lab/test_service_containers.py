@@ -13,12 +13,11 @@ from tests.lab.engine import SYSTEM_PATH
 from tests.lab.installed import BIN, LIBRARIES, Installed, binds, files, python
 from tests.lab.waiting import DEADLINE, until
 from tests.processes import Running
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 from tests.soak import in_soak
 
 pytestmark = pytest.mark.lab
 
-OLD = next(it for it in RELEASES if it.version == "0.6.0")
 SHOP = """import os
 from wsgiref.simple_server import demo_app
 from discoagent import Disco
@@ -66,8 +65,8 @@ def a_container(host, *, verify):
 
 @pytest.mark.parametrize(
     ("release", "verify"),
-    [(None, False), (OLD, True), in_soak(None, True), in_soak(OLD, False)],
-    ids=["today", "0.6.0-verify", "today-verify", "0.6.0"],
+    [(None, False), (PREVIOUS, True), in_soak(None, True), in_soak(PREVIOUS, False)],
+    ids=["today", "previous-verify", "today-verify", "previous"],
 )
 def test_each_use_from_a_container(release, verify, tmp_path):
     """`boxed.py` has the uses. A watcher on another node gets exactly the events that are named."""

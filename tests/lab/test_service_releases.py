@@ -1,4 +1,4 @@
-"""Units that have registered under 0.17.0, as a second host sees them over an upgrade."""
+"""Units registered under the previous release, as a second host sees them over an upgrade."""
 
 import contextlib
 import json
@@ -20,11 +20,10 @@ from tests.lab.test_service_upgrade import ROLLBACK, UPGRADE
 from tests.lab.waiting import until
 from tests.manual.documents import README
 from tests.package.building import build
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 
 pytestmark = [pytest.mark.lab, pytest.mark.soak, pytest.mark.timeout(900)]
 
-(FORMER,) = (it for it in RELEASES if it.version == "0.17.0")
 SERVICES = ("cache", "db", "web")
 HEALED = dict.fromkeys(SERVICES, "passing")
 
@@ -33,21 +32,21 @@ HEALED = dict.fromkeys(SERVICES, "passing")
 def with_the_package(lab, tmp_path, tmp_path_factory):
     """Yield a host of the former release, and the commands that upgrade it and roll it back."""
     packages = built(tmp_path_factory)
-    shutil.copytree(build(checkout(FORMER, tmp_path)).parent, packages / str(FORMER))
+    shutil.copytree(build(checkout(PREVIOUS, tmp_path)).parent, packages / str(PREVIOUS))
     upgrade, _, rollback = blocks(COMPATIBILITY, "Upgrade")
-    rollback = rollback.replace("VERSION", FORMER.version)
+    rollback = rollback.replace("VERSION", PREVIOUS.version)
     with packaged_host(packages, lab) as host:
-        host.do(f"{INSTALL}\n{SET_UP}", f"{CLONES}/{FORMER}")
-        yield host, f"cd {CLONES}/first\n{upgrade}", f"cd {CLONES}/{FORMER}\n{rollback}"
+        host.do(f"{INSTALL}\n{SET_UP}", f"{CLONES}/{PREVIOUS}")
+        yield host, f"cd {CLONES}/first\n{upgrade}", f"cd {CLONES}/{PREVIOUS}\n{rollback}"
 
 
 @contextlib.contextmanager
 def with_pip(lab, tmp_path, _):
-    checkout(FORMER, tmp_path)
+    checkout(PREVIOUS, tmp_path)
     with bare_host(tmp_path, lab.command(1, [])) as host:
         host.do(AS_A_SERVER)
-        host.do(block(README, "On your hosts", 2), f"{CLONES}/{FORMER}")
-        yield host, f"cd {CLONES}/today\n{UPGRADE}", f"cd {CLONES}/{FORMER}\n{ROLLBACK}"
+        host.do(block(README, "On your hosts", 2), f"{CLONES}/{PREVIOUS}")
+        yield host, f"cd {CLONES}/today\n{UPGRADE}", f"cd {CLONES}/{PREVIOUS}\n{ROLLBACK}"
 
 
 def seen(host, node):
@@ -85,7 +84,7 @@ def changing_the_release_undoes_nothing(host, other, upgrade, rollback):
     node, before = status(host)["node"], invocations(host)
     expected = {"cache": "passing", "db": "maint", "web": "passing"}
     until(lambda: seen(other, node) == expected, "the three services")
-    steps = ((upgrade, __version__), (rollback, FORMER.version), (upgrade, __version__))
+    steps = ((upgrade, __version__), (rollback, PREVIOUS.version), (upgrade, __version__))
     with Witness(str(other.path(SOCKET))) as witness:
         peer = Peer(host, witness)
         for commands, version in steps:

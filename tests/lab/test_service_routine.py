@@ -33,7 +33,7 @@ from tests.lab.onlookers import Caller, Prometheus, door_of
 from tests.lab.waiting import until, watched
 from tests.manual.documents import MANUAL
 from tests.package.building import build
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 
 RUNBOOKS = MANUAL / "runbooks.md"
 DRAIN, REBOOT, UNDO, IS_BACK = blocks(RUNBOOKS, "Patch and reboot a host")
@@ -323,12 +323,12 @@ def test_the_routine_in_short(packages, tmp_path):
 @pytest.mark.timeout(3600)
 def test_the_whole_routine(packages, tmp_path):
     """From the last release, with a beacon, in real time, with each way back and lasting faults."""
-    source = checkout(RELEASES[-1], tmp_path)
+    source = checkout(PREVIOUS, tmp_path)
     shutil.copytree(build(source).parent, packages / "former", dirs_exist_ok=True)
     with fleet_of(packages, tmp_path, release="former", joins="--beacon") as fleet:
         everyone = list(fleet.hosts)
         install(fleet, ["h4"], UPGRADE, "first", __version__)
-        install(fleet, ["h4"], DOWNGRADE, "former", RELEASES[-1].version)
+        install(fleet, ["h4"], DOWNGRADE, "former", PREVIOUS.version)
         install(fleet, everyone, UPGRADE, "first", __version__)
         patch(fleet, everyone, seconds_off=60)
         turn_back_from_a_new_key(fleet)
@@ -344,7 +344,7 @@ def turn_back_from_a_new_key(fleet):
     keygen, install_it, use, _ = ROTATE.splitlines()
     shell.make_key(keygen)
     shell.do(f"{install_it}\n{use}\n{WAY_BACK}")
-    only_old = {name: [shell.words["OLD"]] for name in fleet.hosts}
+    only_old = {name: [shell.words["PREVIOUS"]] for name in fleet.hosts}
     until(lambda: shell.installed() == only_old, "the new key to go")
     fleet.is_well()
 

@@ -1,4 +1,4 @@
-"""A host of 0.4.0 is upgraded and rolled back by the manual's commands, with a real pip."""
+"""A host is upgraded and rolled back by the manual's commands, with a real pip."""
 
 import json
 
@@ -8,11 +8,10 @@ from discoagent import __version__
 from tests.lab.documented import CLONES, STRICT_UMASK, bare_host, block
 from tests.lab.local_users import KEYS, USERS, readable_secrets
 from tests.manual.documents import MANUAL
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
-(FORMER,) = (it for it in RELEASES if it.version == "0.4.0")
 UPGRADE = block(MANUAL / "compatibility.md", "Upgrade with pip")
 ROLLBACK = UPGRADE.replace("discoagent --check", "runuser -u discoagent -- discoagent --check")
 MORE = """
@@ -25,6 +24,7 @@ systemctl restart discoagent
 systemctl enable --now discoagent-http
 discoctl register kept --static
 """
+OPEN_KEYS = f"chown root:discoagent {' '.join(KEYS)}; chmod 640 {' '.join(KEYS)}"  # as 0.4.0 did
 OTHER_USER = """
 useradd --system --no-create-home mesh
 mkdir /etc/systemd/system/discoagent.service.d
@@ -43,11 +43,12 @@ def restarts_as(host):
 
 def test_an_upgrade_closes_the_keys_and_a_rollback_starts(tmp_path):
     """The host has one door of three. The second upgrade meets a drop-in with another user."""
-    readme = checkout(FORMER, tmp_path) / "README.md"
-    former, today = f"{CLONES}/{FORMER}", f"{CLONES}/today"
+    readme = checkout(PREVIOUS, tmp_path) / "README.md"
+    former, today = f"{CLONES}/{PREVIOUS}", f"{CLONES}/today"
     with bare_host(tmp_path) as host:
-        host.do(block(readme, "On your hosts"), former)
+        host.do(block(readme, "On your hosts", 2), former)
         host.do(MORE)
+        host.do(OPEN_KEYS)
         assert readable_secrets(host) == {(user, key) for user in USERS for key in KEYS}
 
         host.do(STRICT_UMASK + UPGRADE, today)
@@ -56,11 +57,11 @@ def test_an_upgrade_closes_the_keys_and_a_rollback_starts(tmp_path):
         assert restarts_as(host) == __version__
 
         host.do(ROLLBACK, former)
-        assert restarts_as(host) == FORMER.version
+        assert restarts_as(host) == PREVIOUS.version
         host.do("runuser -u discoagent -- discoagent --check-config")
 
         host.do(OTHER_USER)
-        assert restarts_as(host) == FORMER.version
+        assert restarts_as(host) == PREVIOUS.version
         host.do(UPGRADE, today)
         assert host.do("discoagent --check-config") == "the configuration is valid\n"
         assert restarts_as(host) == __version__
