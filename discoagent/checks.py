@@ -1,4 +1,4 @@
-"""`discoagent.Check` under the name by which programs for 0.1.0 import it."""
+"""`discoagent.Check` under a name that the manual of 0.19.0 lists. It can go after 0.20.0."""
 
 from discoagent.model.check import Check
 

@@ -82,6 +82,6 @@ def routes_jobs(topic: str) -> bool:
     """Return whether the topic lists the workers of Django Channels.
 
     The channel layer routes jobs by that topic, so a late change would lose jobs. The topic is
-    recognised by its name, because released clients cannot flag a change as urgent.
+    recognised by its name, because clients cannot flag a change as urgent.
     """
     return topic.endswith(":readers") and topic.startswith("channels:")

@@ -1,7 +1,6 @@
 """The remedies for the faults of a link between gateways, for the log and for `doctor`.
 
-Other agents of the mesh learn of a fault only as a text, also from gateways of earlier releases. So
-the remedy is found by the words in that text.
+Other agents of the mesh learn of a fault only as a text, so the remedy is found by its words.
 """
 
 LARGE_LOST = "completes each handshake, but its answers do not arrive"

@@ -71,7 +71,6 @@ def disco(agent):
 
 
 def test_the_first_event_opens_an_ordinary_watch(raw, disco):
-    assert "multiplex" in raw.ask("hello")["offers"]
     disco.track("occupied", "ann")
     stream = Multiplexed(raw, "watch")
     assert stream.subscribe("room", "idle", "occupied")["declined"] == {"occupied": "metas"}

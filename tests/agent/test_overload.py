@@ -148,4 +148,3 @@ def test_the_metrics_show_the_load():
     metrics = {it.name: it.samples[0][1] for it in prometheus.families(status)}
     assert metrics["discoagent_events_total"] == 2
     assert before - 0.05 <= metrics["discoagent_cpu_seconds_total"] <= after + 0.05
-    assert "cpu_seconds" not in prometheus.text(status | {"cpu_ms": None, "events": None})

@@ -20,7 +20,7 @@ from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.processes import ran, ran_since
 from tests.benchmarks.kit.report import at_most, row, title
-from tests.releases.known import RELEASES, checkout
+from tests.releases.known import PREVIOUS, checkout
 
 JOBS = 10
 QUERIES: dict[str, Callable[[Disco], object]] = {
@@ -106,7 +106,7 @@ def main(
     measured = []
     for size in sizes:
         with scratch_directory() as directory:
-            tree = checkout(RELEASES[-1], directory) if release else None
+            tree = checkout(PREVIOUS, directory) if release else None
             path = write_events(directory, size, tree, settle)
             regroup(path, EVENTS_TOGETHER)
             floors = costs(directory, rounds)

@@ -4,7 +4,7 @@ import pytest
 
 from tests.benchmarks import browsers
 from tests.benchmarks.kit import room_costs
-from tests.releases.known import RELEASES
+from tests.releases.known import PREVIOUS
 
 
 @pytest.mark.doors
@@ -17,7 +17,7 @@ def test_rooms_beside_the_last_release(
     monkeypatch.setattr(room_costs, "ROUNDS", 1)
     cases = ("large-room", "mass-leave")
 
-    browsers.main(sockets=20, cases=cases, seconds=0.2, baseline=RELEASES[-1].commit)
+    browsers.main(sockets=20, cases=cases, seconds=0.2, baseline=PREVIOUS.commit)
 
     printed = capsys.readouterr().out
     for operation in ("join", "change", "broadcast", "leave"):

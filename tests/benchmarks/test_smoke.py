@@ -51,7 +51,7 @@ from tests.benchmarks import (
 )
 from tests.benchmarks.__main__ import main, names
 from tests.benchmarks.kit import report
-from tests.releases.known import RELEASES
+from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY
 
 FEW_TOPICS = private_topics.Size(topics=4, most=8, rooms=(2,), rounds=2, look=0.02)
@@ -288,7 +288,7 @@ def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.releases
 def test_the_benchmark_of_the_weight_of_doors(capsys: pytest.CaptureFixture[str]) -> None:
     """It needs the code of a release as its baseline."""
-    door_weight.main(agents=1, entries=40, rounds=1, repeats=1, baseline=RELEASES[-1].commit)
+    door_weight.main(agents=1, entries=40, rounds=1, repeats=1, baseline=PREVIOUS.commit)
 
     printed = capsys.readouterr().out
     for figure in ("PSS if alone", "instances, after a change", "state/any, after a change"):

@@ -13,7 +13,7 @@ from zmq.utils import z85
 
 from tests.ports import free_address
 from tests.processes import Running
-from tests.releases.known import RELEASES
+from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
 from tests.waiting import DEADLINE, wait_until
 
@@ -76,7 +76,7 @@ def bundle_of(host, path):
 
 
 @pytest.mark.parametrize(
-    "release", [None, pytest.param(RELEASES[-1], marks=pytest.mark.releases)], ids=str
+    "release", [None, pytest.param(PREVIOUS, marks=pytest.mark.releases)], ids=str
 )
 def test_no_secret_is_in_the_bundle(request, release):
     code = TODAY if release is None else request.getfixturevalue("code_of")(release)

@@ -1,4 +1,4 @@
-"""The DNS door gives the answers of 0.10.0, which used dnspython to parse unusual queries."""
+"""The DNS door gives the answers of the previous release, also for unusual queries."""
 
 import random
 import re
@@ -11,14 +11,13 @@ import pytest
 from dns.rcode import BADVERS, FORMERR, NOERROR, NOTIMP, NXDOMAIN, REFUSED
 
 from tests.doors.dns_queries import generated, mutated
-from tests.releases.known import RELEASES
+from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
 from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.releases
 
-(V0_10,) = (it for it in RELEASES if it.version == "0.10.0")
 SOA_TIMES = struct.pack(">III", 3_600, 600, 86_400)  # they follow the serial
 
 
@@ -36,7 +35,7 @@ def test_generated_and_mutated_packets(code_of, count):
         # A single instance, because the order of several is random.
         host.ask("register", service="web", port=80, tags=["v2"], lifetime=["static"])
         doors = [site.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(2)]
-        for door, code in zip(doors, (code_of(V0_10), TODAY), strict=True):
+        for door, code in zip(doors, (code_of(PREVIOUS), TODAY), strict=True):
             door.settimeout(DEADLINE)
             door.connect(("127.0.0.1", host.door(code, "discoagent-dns")))
 
@@ -47,8 +46,7 @@ def test_generated_and_mutated_packets(code_of, count):
             if len(packet) < 12 or packet[2] & 0x80:
                 continue  # an answer to it would upset the following comparisons
             before, now = (dns.message.from_wire(door.recv(65_535)) for door in doors)
-            if before.rcode() != FORMERR:
-                assert without_serial(now) == without_serial(before), packet
+            assert without_serial(now) == without_serial(before), packet
             codes[before.rcode()] += 1
 
     assert codes.keys() == {NOERROR, FORMERR, NXDOMAIN, NOTIMP, REFUSED, BADVERS}

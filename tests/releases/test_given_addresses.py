@@ -4,13 +4,13 @@ import pytest
 
 from tests.agent.harness import Raw
 from tests.ports import free_address
-from tests.releases.known import RELEASES, UP_TO_0_2
+from tests.releases.known import PREVIOUS, UP_TO_0_2
 from tests.releases.running import TODAY, Site
 
 pytestmark = pytest.mark.releases
 
 
-@pytest.mark.parametrize("release", [UP_TO_0_2[-1], RELEASES[-1]], ids=str)
+@pytest.mark.parametrize("release", [UP_TO_0_2[-1], PREVIOUS], ids=str)
 def test_an_instance_moves_with_its_node_only_if_known_to_have_no_given_address(code_of, release):
     with Site() as site:
         host = site.host("a").start(code_of(release))

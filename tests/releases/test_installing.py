@@ -11,7 +11,7 @@ import pytest
 
 from discoagent import __version__
 from tests.processes import clean_environment
-from tests.releases.known import RELEASES, ROOT
+from tests.releases.known import PREVIOUS, ROOT
 
 pytestmark = pytest.mark.releases
 
@@ -51,7 +51,7 @@ def git_url(source, directory):
 
 @pytest.mark.parametrize("package", [wheel, git_url])
 def test_it_replaces_the_latest_release(code_of, tmp_path, package):
-    release = code_of(RELEASES[-1])
+    release = code_of(PREVIOUS)
     packages, programs = new_environment(tmp_path / "venv"), tmp_path / "venv" / "bin"
     install = [programs / "python", "-m", "pip", "install", "--no-index", "--no-build-isolation"]
     install.append("--no-compile")

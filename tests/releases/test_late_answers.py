@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.releases.known import RELEASES
+from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
@@ -35,7 +35,7 @@ Transport.send = send
 
 @pytest.mark.parametrize("slow", ["earlier", "today"])
 def test_a_newcomer_becomes_ready_by_late_answers(code_of, slow):
-    server, newcomer = [code_of(RELEASES[-1]), TODAY][:: 1 if slow == "earlier" else -1]
+    server, newcomer = [code_of(PREVIOUS), TODAY][:: 1 if slow == "earlier" else -1]
     with Site(keyed=True) as site:
         a = site.host("a").start(replace(server, prelude=LATE))
         name = send_change(a, "web", [a])

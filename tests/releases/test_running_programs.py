@@ -35,7 +35,7 @@ from tests.phoenix.sockets import OK
 from tests.ports import free_port
 from tests.processes import Running, command_line, isolated
 from tests.releases.installation import BreakingInstallation, Installation, raising_package
-from tests.releases.known import RELEASES
+from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, WITHOUT_DOORS, Site
 from tests.waiting import DEADLINE, wait_until
 
@@ -66,7 +66,7 @@ def installed(request, site, code_of, raising, monkeypatch):
         yield installation
         installation.check_untouched()
     else:
-        yield Installation(site.directory / "installed", code_of(RELEASES[-1]))
+        yield Installation(site.directory / "installed", code_of(PREVIOUS))
 
 
 @pytest.fixture
@@ -376,7 +376,7 @@ def test_an_application(site, installed, host, flavour):
 
 def test_a_rollback_before_the_first_name_is_used(code_of, host):
     program = f"""import discoagent
-discoagent.__path__[:] = [{str(code_of(RELEASES[-1]).root / "discoagent")!r}]
+discoagent.__path__[:] = [{str(code_of(PREVIOUS).root / "discoagent")!r}]
 print(discoagent.Disco({host.socket!r}, timeout=30).resolve("web").port)"""
 
     assert TODAY.run([sys.executable, "-c", program]) == "8080\n"

@@ -1,12 +1,16 @@
-"""pip replaces an installed release only with a higher version."""
+"""The source knows its place among the releases."""
 
-import pytest
 from packaging.version import Version
 
 import discoagent
-from tests.releases.known import RELEASES
+from discoagent.agent.operator.diagnosis import PREVIOUS_RELEASE
+from tests.releases.known import PREVIOUS
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_the_version_is_higher_than_that_of_a_release(release):
-    assert Version(discoagent.__version__) > Version(release.version)
+def test_the_version_is_higher_than_that_of_the_previous_release():
+    """pip replaces an installed release only with a higher version."""
+    assert Version(discoagent.__version__) > Version(PREVIOUS.version)
+
+
+def test_doctor_knows_the_previous_release():
+    assert PREVIOUS.version == PREVIOUS_RELEASE

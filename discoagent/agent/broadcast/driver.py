@@ -74,7 +74,7 @@ class ExchangeDriver:
             answer()
         for asker, frame in self._exchange.stop(self._now()):
             # Over the DEALER, because the ROUTER does not linger. Another incarnation of that node
-            # may be of an earlier release.
+            # has not asked.
             if (peer := self._replica.peer(asker.node)) is not None and peer.replica == asker:
                 self._driver.run([Send((peer.endpoint,), PackedBatch(frame))])
         self._deliver_rest()

@@ -1,7 +1,7 @@
 """The services and checks of Consul's files, beside those of the TOML files.
 
 As in Consul, the last definition of an id counts, and a check may name a service of another file.
-What a TOML file has comes first, because releases up to 0.2.0 skipped the other files.
+What a TOML file has comes first.
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
 """`bundle` packs the agent's state for outsiders.
 
-Secrets are redacted here and not in the agent, which may be of an earlier release.
+Secrets are redacted here and not in the agent, which may be of the previous release.
 """
 
 import io

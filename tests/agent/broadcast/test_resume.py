@@ -215,7 +215,7 @@ def test_what_cannot_be_shown_to_be_complete_is_missed(fault):
             left = file.read_bytes()
             send(cluster.start("b"), "lost")
             cluster["b"].stop()
-            file.write_bytes(left)  # as if that agent had been of an earlier release
+            file.write_bytes(left)  # as if that agent had not found the file
         cluster.start("b")
         assert next(it for it in names(messages) if it != "large") == "agent-away"
 

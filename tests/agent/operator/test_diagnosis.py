@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from discoagent.agent.findings import State
-from discoagent.agent.operator.diagnosis import diagnose
+from discoagent.agent.operator.diagnosis import PREVIOUS_RELEASE, diagnose
 from discoagent.agent.operator.doors import DoorFacts, diagnose_door, examine_doors, serves_units
 from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
 from discoagent.config.config import Config, DoorPlace
@@ -83,9 +83,22 @@ def test_an_overload_is_blamed_instead_of_the_network(changes, overload, state, 
     assert not [word for word in ("port", "firewall", "network") if word in other.advice]
 
 
+def version_finding(of_b, of_c):
+    facts = HEALTHY._replace(peers=(B._replace(version=of_b), C._replace(version=of_c)))
+    (found,) = (it for it in diagnose(facts) if it.subject == "version")
+    return found
+
+
 def test_versions_are_sorted_by_their_numbers() -> None:
-    facts = HEALTHY._replace(peers=(B._replace(version="0.10.0"), C._replace(version="0.9.0")))
-    assert any(it.text.endswith("its peers have 0.9.0, 0.10.0") for it in diagnose(facts))
+    assert "its peers have 0.9.0, 0.10.0" in version_finding("0.10.0", "0.9.0").text
+
+
+def test_only_a_peer_before_the_previous_release_gives_a_warning() -> None:
+    assert version_finding(PREVIOUS_RELEASE, "").state is State.OK
+
+    found = version_finding(PREVIOUS_RELEASE, "0.9.0")
+
+    assert (found.state, found.text.rpartition(": ")[2]) == (State.WARNING, "c")
 
 
 def test_a_healthy_agent() -> None:

@@ -21,7 +21,7 @@ def texts(*peers):
     return [it.text for it in examine_timings(Timing(), peers)]
 
 
-def test_the_feature_is_a_name_that_earlier_releases_accept():
+def test_the_feature_is_a_name_that_peers_accept():
     assert timing_feature(Timing()) == "timing.1000.2000.4000.15000"
     assert is_name(timing_feature(Timing(1e300, 1e300, 1e300, 1e308)))
 

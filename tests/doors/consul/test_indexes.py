@@ -68,11 +68,11 @@ def test_the_indexes_of_other_datacenters_have_14_digits():
 
 
 def test_neither_an_upgrade_nor_a_restart_lowers_the_index():
-    """0.4.0 began at the time in microseconds, and so does this, whatever it loads at its start."""
-    of_0_4 = time.time_ns() // 1_000
+    """It begins at the time in microseconds, whatever it loads at its start."""
+    start = time.time_ns() // 1_000
     loaded = Door(2_000, synced=False).follower.index
 
-    assert of_0_4 <= loaded <= Follower(None, max_stale=1).index
+    assert start <= loaded <= Follower(None, max_stale=1).index
 
 
 @pytest.mark.parametrize("selection", ["", "node-meta=k:v", "filter=ServicePort!=9"])

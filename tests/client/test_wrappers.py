@@ -1,12 +1,12 @@
-"""Calls as programs for the first release make them, at a real agent."""
+"""`hello`, `Spec`, and the wrappers that report an exit, at a real agent."""
 
 import os
 import subprocess
 
 import pytest
 
-from discoagent.checks import Check
-from discoagent.client.calls import Spec
+from discoagent import Check
+from discoagent.client import Spec
 from tests.waiting import DEADLINE
 
 
@@ -28,7 +28,7 @@ def test_hello(agent, disco):
     assert (hello.node, hello.cluster, hello.api, hello.pid) == ("a", "test", 1, agent.pid)
 
 
-def test_a_spec_and_a_check_by_their_first_names(disco):
+def test_a_spec_with_a_check(disco):
     (made,) = disco.register_many([Spec("many", 80, checks=[Check.ttl("1h")])])
 
     assert made.instance.state == "pending"
