@@ -32,10 +32,7 @@ _REMEDIES = {
     504: "`discoctl doctor` shows whether the agent is overloaded",
 }
 # An excerpt of a body may have a token, or a check's headers.
-_EXCERPT = re.compile(
-    r""", (?:found |not (?!'[\w .:/-]*'(?:$|[ ;]))['"\[{]).*?(?=$| \(at line \d+, column )""",
-    re.DOTALL,
-)
+_EXCERPT = re.compile(r""", not (?!'[\w .:/-]*'(?:$|[ ;]))['"\[{].*""", re.DOTALL)
 _URL_QUERY = re.compile(r"""[?]\w+=[^\s'"]*""")
 _DUPLICATE = re.compile(r"Duplicate '([A-Za-z-]{1,40})' header")
 
