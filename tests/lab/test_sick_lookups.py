@@ -271,6 +271,7 @@ def test_the_resolver_hangs():
         wait_until(
             lambda: states(pair.peer, "named") + states(pair.peer, "well") == ["passing"] * 66
         )
+        pair.sick.findings()  # `doctor` starts threads of its own, which stay
         idle = threads(pair.sick)
 
         cause = r"cannot look up h\d+.sick.test.*resolver"
@@ -293,7 +294,7 @@ def test_the_resolver_hangs():
                 check = Check.tcp(f"more{number}.sick.test:{port}", timeout=0.2)
                 disco.register("other", id=f"m{number}", check=check, static=True)
             wait_until(lambda: found(pair, "too many other lookups"))
-            assert threads(pair.sick) <= idle + THREADS_MAX + 4  # those of `doctor`
+            assert threads(pair.sick) <= idle + THREADS_MAX + 4  # other pools may grow
 
         wait_until(lambda: set(states(pair.peer, "named")) == {"passing"})
         with pair.host.names_hang():
