@@ -194,3 +194,14 @@ def test_service_files(tmp_path: Path) -> None:
         ]
 
     unsettled(story, services_dir=str(tmp_path))
+
+
+def test_a_registration_without_checks_ends_the_first_checks_of_its_id() -> None:
+    async def story(world: World) -> None:
+        assert Again(world, checks=[tcp(1)]).waited
+
+        world.ask("register", service="web", id="x")
+
+        assert world.registry.checking.current(KEY) == ()
+
+    unsettled(story)

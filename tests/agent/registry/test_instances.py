@@ -303,3 +303,15 @@ def test_times_of_a_repeated_registration_are_bounded() -> None:
         assert (two.registered_at, two.updated_at) == ("1970-01-01T00:00:00.009Z",) * 2
 
     in_world(story)
+
+
+def test_the_ownership_of_one_client_is_not_reused_for_another() -> None:
+    """Both have the same pid, as after a change of the process's user."""
+    other = ClientCredentials(ME.uid + 1, ME.gid, ME.pid, in_container=False)
+
+    async def story(world: World) -> None:
+        world.ask("register", service="web")
+        with pytest.raises(Refused, match=f"not uid {other.uid}"):
+            world.ask("register", other, service="db")
+
+    in_world(story)

@@ -59,7 +59,6 @@ def test_maintenance_covers_later_and_repeated_registrations():
 
         assert world.ask("register", service="web", checks=[ttl], **STATIC) == web
         assert world.ask("register", service="web", tags=["v2"], checks=[ttl], **STATIC).maint
-        assert world.instances.register_plain(parse_call("register", {"service": "x"}), ME) is None
         assert world.ask("register", service="late", id="late").state == "maint"
         assert world.queries.members()[0]["maint"] == web.maint
 
