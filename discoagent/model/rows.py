@@ -42,5 +42,5 @@ def is_meta(row: Row) -> bool:
 
 
 def with_overlay(row: Row, state: str, reason: str | None) -> Row:
-    """Return the row of an instance whose node is in this state."""
+    """Return a row whose node is in this state. For a meta, `reason` is its mark."""
     return (*row[:OVERLAY], state, *row[OWNER:REASON], reason, *row[DATACENTER:])

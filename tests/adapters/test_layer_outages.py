@@ -11,8 +11,8 @@ from discoagent.adapters.channels import jobs
 from discoagent.adapters.messaging import sending
 from discoagent.core.timing import Timing
 from tests.adapters.layers import layer_at, member, numbered, rest  # noqa: F401
-from tests.agent.harness import Cluster
-from tests.waiting import until
+from tests.agent.harness import STEADY, Cluster
+from tests.waiting import until, wait_until
 
 # ruff: noqa: F811 - fixtures
 
@@ -20,6 +20,13 @@ from tests.waiting import until
 @pytest.fixture
 def cluster():
     with Cluster("a", "b") as running:
+        yield running
+
+
+@pytest.fixture
+def steady():
+    """Return a cluster in which a stopped agent stays `restarting`."""
+    with Cluster("a", "b", settings=STEADY) as running:
         yield running
 
 
@@ -119,3 +126,55 @@ async def test_a_listener_that_is_refused_later_ends_its_readers(cluster, layer_
 
     await b.send("jobs", numbered(2))
     assert await b.receive("jobs") == numbered(2)
+
+
+async def start_worker(layer, sender, done):
+    """Start a task that appends the numbers of its jobs to `done`; wait until `sender` uses it."""
+
+    async def work():
+        while True:
+            if (number := (await layer.receive("jobs"))["n"]) >= 0:
+                done.append(number)
+
+    worker, process = asyncio.create_task(work()), layer._stations.get().process
+    while process not in {it.process for it in set(sender._stations.get()._jobs._proven)}:
+        await sender.send("jobs", numbered(-1))
+        await asyncio.sleep(0.01)
+    return worker
+
+
+def stop_b(cluster):
+    cluster["b"].stop()
+    with cluster["a"].raw() as asker:
+        wait_until(lambda: asker.states()["b"] == "restarting")
+
+
+async def test_jobs_avoid_a_worker_whose_agent_is_away(steady, layer_at):
+    sender, here, there = (layer_at(steady[it]) for it in "aab")
+    done = []
+    workers = [await start_worker(it, sender, done) for it in (here, there)]
+    stop_b(steady)
+
+    for number in range(40):
+        await sender.send("jobs", numbered(number))
+
+    await until(lambda: len(done) == 40)
+    assert done == list(range(40))
+    for worker in workers:
+        worker.cancel()
+    steady.start("b")  # for the end of its layer
+
+
+async def test_the_only_worker_gets_each_job_once_while_its_agent_restarts(steady, layer_at):
+    sender, done = layer_at(steady["a"]), []
+    worker = await start_worker(layer_at(steady["b"]), sender, done)
+    stop_b(steady)
+
+    for number in range(20):
+        await sender.send("jobs", numbered(number))
+    steady.start("b")
+    await sender.send("jobs", numbered(20))
+
+    await until(lambda: 20 in done)
+    assert done == list(range(21))
+    worker.cancel()
