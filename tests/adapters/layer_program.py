@@ -41,6 +41,10 @@ async def say(group, number):
     await layer.group_send(group, {"type": "number", "n": number})
 
 
+async def close():
+    await layer.close()
+
+
 if __name__ == "__main__":
     layer = ChannelLayer(prefix="program", socket=sys.argv[1])
     for function, *arguments in map(json.loads, sys.stdin):

@@ -8,6 +8,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
@@ -213,6 +214,14 @@ class Mailboxes:
                 return None
             box.letters.expire(time.monotonic())
             return box.letters.pop() if box.letters else None
+
+    def pop_jobs(self) -> list[tuple[str, bytes]]:
+        """Remove all messages for names without `!`, and return each with its name."""
+        return [
+            (channel, letter.body)
+            for channel in self.names_with_jobs()
+            for letter in iter(partial(self.pop_job, channel), None)
+        ]
 
     def offered(self, channels: Iterable[str], offer: Offer) -> list[str]:
         """Note an offer, and return the names for which a job is to be requested now."""
