@@ -90,6 +90,23 @@ def test_at_the_limit_of_tasks_a_lookup_needs_a_running_thread(source, monkeypat
     assert source.end(idle.share("b"), 3) == 3
 
 
+def test_an_idle_thread_takes_the_next_lookup(source):
+    lookups = Lookups(source, 4, idle_seconds=10 * DEADLINE)
+
+    assert [source.end(lookups.share(it), it) for it in "abc"] == ["a", "b", "c"]
+    assert (len(source.threads), lookups.has_threads) == (1, True)
+
+    hanging = lookups.share("d")
+    wait_until(lambda: hanging.began_at < inf)
+    beside = lookups.share("e")
+    wait_until(lambda: beside.began_at < inf)
+
+    lookups._idle_seconds = 0.0
+    source.outcomes.put(1)
+    source.outcomes.put(1)
+    wait_until(lambda: not lookups.has_threads)
+
+
 async def test_each_caller_is_notified_once_unless_it_withdraws(source):
     loop, calls, last = asyncio.get_running_loop(), [], asyncio.Event()
     closed = asyncio.new_event_loop()
