@@ -330,7 +330,7 @@ def test_a_long_cut_is_stale_then_unreachable_and_heals(sites, doors):
     """The WAN between east and west is cut, and both gateways of north end."""
     listing = ("list", "web", "--dc", "west", "-o", "json")
     status, age, _ = doors.consul()
-    assert (status, age < STALE_AFTER, doors.dns()) == (200, True, ("NOERROR", 2))
+    assert (status, age < STALE_AFTER, doors.dns()) == (200, True, ("NOERROR", 1))
     shown = {name: sites.exported(name) for name in NODES}
 
     begin = now()
@@ -342,11 +342,11 @@ def test_a_long_cut_is_stale_then_unreachable_and_heals(sites, doors):
     wait_until_stale(sites, PAIRS, begin)
     until(lambda: doors.consul()[1] >= STALE_AFTER, "Consul's route to show the age")
     status, _, body = doors.consul()
-    assert (status, len(json.loads(body)), doors.dns()) == (200, 2, ("NOERROR", 2))
+    assert (status, len(json.loads(body)), doors.dns()) == (200, 1, ("NOERROR", 1))
     done = discoctl(sites, "east", *listing)
     assert (done.returncode, [it["state"] for it in json.loads(done.stdout)]) == (
         5,
-        ["suspect"] * 2,
+        ["suspect"],
     )
     assert re.search(r"datacenter west is silent: the answer may be [\d.]+ ?s old", done.stderr)
 
@@ -380,7 +380,7 @@ def test_a_long_cut_is_stale_then_unreachable_and_heals(sites, doors):
         since = ready if "north" in pair else healed  # its first gateway may have been enough
         took = max(0, sites.watchers[pair].changes(healed)[-1].seen - since)
         assert measured("{1} returns in {0}".format(*pair), took) < PROMISED + SLACK
-    until(lambda: doors.dns() == ("NOERROR", 2), "DNS to answer again")
+    until(lambda: doors.dns() == ("NOERROR", 1), "DNS to answer again")
     sites["west", "a"].disco.deregister("job/meanwhile")
 
 

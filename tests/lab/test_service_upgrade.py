@@ -29,7 +29,7 @@ OTHER_USER = """
 useradd --system --no-create-home mesh
 mkdir /etc/systemd/system/discoagent.service.d
 printf '[Service]\\nUser=mesh\\n' > /etc/systemd/system/discoagent.service.d/user.conf
-systemctl daemon-reload
+discoctl install-units
 """
 
 
