@@ -1,10 +1,6 @@
-"""`bundle` packs the agent's state for outsiders.
-
-Secrets are redacted here and not in the agent, which may be of the previous release.
-"""
+"""`bundle` packs the agent's state for outsiders."""
 
 import io
-import re
 import shlex
 import sys
 import tarfile
@@ -21,25 +17,17 @@ from discoagent.client.calls import Diagnosis
 from discoagent.client.versions import versions
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Instance, Json, JsonView, Member
+from discoagent.model.redaction import (
+    EXEC,
+    HIDDEN,
+    join_program,
+    redacted_finding,
+    without_output,
+    without_values,
+)
 from discoagent.system import output_files
 
-HIDDEN = "(hidden)"
 PUBLIC_CHECK_FIELDS = ("kind", "state", "flapping", "interval_ms")
-EXEC = "exec="
-# Findings with these subjects may quote a value from a file, a request or a container's label.
-QUOTING_SUBJECTS = (
-    *("services", "files", "restart", "requests", "lookup"),
-    *("discoagent-http", "discoagent-containers"),
-)
-# A long value is clipped and has no closing quote, so all text from its start on is hidden.
-_QUOTED = re.compile(
-    r"""(?: (?<!\w) (?<!service[ ]) (?<!`[ ]of[ ]) ['"]  # except the name of a service
-          | \b (?:https?|tcp|grpc|exec) :\S              # a check
-          | (?<=the[ ]agent[ ]cannot[ ]look[ ]up[ ])     # the host of a check
-        ) .*""",
-    re.DOTALL | re.VERBOSE,
-)
-_JOIN_OUTCOME = re.compile(r": ((?:it|its|cannot|this host) .*)", re.DOTALL)
 Part = Callable[[Disco], Any]
 
 
@@ -79,12 +67,8 @@ def _taken(part: Part, disco: Disco) -> str:
     try:
         value = part(disco)
     except DiscoError as error:
-        value = {"error": _without_values(error.message)}
+        value = {"error": without_values(error.message)}
     return value if isinstance(value, str) else output.dump(value, indent=2)
-
-
-def _without_values(message: str) -> str:
-    return _QUOTED.sub(HIDDEN, message)
 
 
 def _checks(checks: Iterable[JsonView]) -> list[Json]:
@@ -106,45 +90,29 @@ def _member(member: Member) -> Json:
     return member.to_json() | {"checks": _checks(member.checks)}
 
 
-def _program(first_word: str) -> str:
-    """Return `exec=PROGRAM`. By mistake, the word may be `TOKEN=value`, a URL or a command line."""
-    return EXEC + re.sub(r"(?s)([\s=:]).*", rf"\1{HIDDEN}", first_word.removeprefix(EXEC))
-
-
 def _join_entry(entry: str) -> str:
     kind, _, command = entry.partition("=")
-    return _program(shlex.split(command.strip())[0]) if f"{kind.strip()}=" == EXEC else entry
-
-
-def _without_output(outcome: str) -> str:
-    """Return how a join command has ended, without the text that it printed."""
-    summary, _, printed = outcome.partition(": ")
-    return f"{summary}: {HIDDEN}" if printed else summary
+    return join_program(shlex.split(command.strip())[0]) if f"{kind.strip()}=" == EXEC else entry
 
 
 def _settings(disco: Disco) -> Json:
     settings: Json = dict(disco.settings())
     settings["join"] = [_join_entry(it) for it in settings["join"]]
-    settings["warnings"] = [_without_values(it) for it in settings.get("warnings", ())]
+    settings["warnings"] = [without_values(it) for it in settings.get("warnings", ())]
     return settings
 
 
 def _status(disco: Disco) -> JsonView:
     status = disco.status()
-    for source in status["join"]:
+    for source in status["join"]:  # An agent of 0.19.0 shows more. This can go after 0.20.0.
         if source["source"].startswith(EXEC):
-            source["source"] = _program(source["source"])
-            source["error"] = source["error"] and _without_output(source["error"])
+            source["source"] = join_program(source["source"])
+            source["error"] = source["error"] and without_output(source["error"])
     return status
 
 
 def _finding(finding: Diagnosis) -> Json:
-    text, advice = finding.text, finding.advice
-    if finding.subject == "join" and text.startswith(EXEC):
-        name, outcome, *_ = *_JOIN_OUTCOME.split(text), HIDDEN
-        text = f"{_program(name)}: {_without_output(outcome)}"
-    elif finding.subject in QUOTING_SUBJECTS and _QUOTED.search(text):
-        text, advice = _without_values(text), ""  # the advice may be the rest of the value
+    text, advice = redacted_finding(finding.subject, finding.text, finding.advice)
     return finding._replace(text=text, advice=advice)._asdict()
 
 

@@ -67,7 +67,7 @@ def test_it_joins_the_printed_host_and_says_so(directory):
             shown = ctl("--socket", b.socket, "status").out
             examined = ctl("--socket", b.socket, "doctor").out
 
-    name = f"exec={directory}/list hosts"
+    name = f"exec={directory}/list (hidden)"  # the space may begin an argument
     assert not status["alone"]
     assert status["join"] == [{"source": name, "found": 1, "addresses": [a.bind], "error": None}]
     assert f"{name} has found {a.bind}" in shown
@@ -134,7 +134,7 @@ def test_a_bad_command_gives_one_warning_and_leaves_no_process(directory, text, 
         (warning,) = warnings(agent)
         assert cause in warning
         assert f"exec={directory}/list hosts" in warning
-        assert cause in agent.status()["join"][0]["error"]
+        assert agent.status()["join"][0]["error"].removesuffix(": (hidden)") in warning
         assert cause in {it[0]: it[2] for it in agent.findings()}["join"]
 
         (directory / "mended").touch()
