@@ -5,6 +5,7 @@ within them, with a warning at most.
 """
 
 import re
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from discoagent.api import check_rules, rules
@@ -69,8 +70,13 @@ class CheckDefinition(NamedTuple):
     warnings: list[str]
 
 
-def read_service(value: object, *, allow_exec: bool) -> ServiceDefinition:
-    """Read the definition of a service. Raises InvalidRequest, which names the field."""
+def read_service(
+    value: object, *, allow_exec: bool, added_keys: Iterable[str] = ()
+) -> ServiceDefinition:
+    """Read the definition of a service. Raises InvalidRequest, which names the field.
+
+    `added_keys` are those that the caller will add to the meta.
+    """
     fields = Fields(value, SERVICE_KEYS, "service")
     if not (name := fields.text("Name")):
         raise InvalidRequest("Name: must be given", field="body")
@@ -80,16 +86,16 @@ def read_service(value: object, *, allow_exec: bool) -> ServiceDefinition:
     tags = fields.get("Tags") or []
     if isinstance(tags, list):
         tags = [it for it in tags if it not in ("", None)]  # of a list with a comma at its end
-    texts = fields.get("Meta") or {}
-    if isinstance(texts, dict):
-        texts = {key: "" if it is None else it for key, it in texts.items()}
-    meta = rules.meta(texts, "Meta")
-    if instance != given:
-        meta |= rules.meta({names.ID: given}, "ID")
+    originals = {} if instance == given else rules.meta({names.ID: given}, "ID")
     address = fields.text("Address")
     host = addresses.read_host(address, "Address") if address else None
     if host and host != address:
-        meta[names.ADDRESS] = address
+        originals[names.ADDRESS] = address
+    texts = fields.get("Meta") or {}
+    if isinstance(texts, dict):
+        names.check_key_count(texts, {*originals, *added_keys}, "Meta")
+        texts = {key: "" if it is None else it for key, it in texts.items()}
+    meta = rules.meta(texts, "Meta") | originals
     warnings: list[str] = []
     tagged_addresses = _tagged_addresses(fields.get("TaggedAddresses"), meta, warnings)
     return ServiceDefinition(
