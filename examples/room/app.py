@@ -73,7 +73,7 @@ async def on_connect(scope: dict) -> str | None:
 
 async def authorize(scope: dict, topic: str, payload: dict) -> tuple[str, dict] | None:
     """Return the key and the meta of a tab, or None to refuse it."""
-    if topic != "room:lobby":
+    if topic != "room-demo:lobby":
         return None
     return scope["user"], {"host": HOST, "away": payload.get("away") is True}
 

@@ -309,6 +309,23 @@ async def test_the_on_push_of_an_example_refuses_a_tab_that_only_watches(app, pa
         assert await watcher.message() == ("new_msg", {"name": "alice", "text": "second"})
 
 
+@pytest.mark.parametrize(
+    ("path", "application"),
+    [
+        ("discoagent/manual/presence.md", "shop"),
+        ("discoagent/manual/broadcast.md", "shop"),
+        ("examples/room/static/room.js", "room-demo"),
+    ],
+)
+def test_the_topics_of_an_example_begin_with_its_name(path, application):
+    """Otherwise applications that copy it would get each other's messages."""
+    source = (ROOT / path).read_text(encoding="utf-8")
+    topics = re.findall(r'(?:channel\(|= join\(|topic == |topic.startswith\()"(.*?)"', source)
+    topics += re.findall(r"a topic such as `(.*?)`", source)
+
+    assert {it.partition(":")[0] for it in topics} == {application}
+
+
 async def test_the_pushes_of_a_channel_are_broadcast_in_their_order(app):
     async with connected(app) as client:
         await client.join("ordered")

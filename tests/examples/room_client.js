@@ -13,7 +13,7 @@ const reply = (push) =>
 async function enter(url, name, payload, authToken) {
   const socket = new Socket(url, { transport, authToken, timeout: 30_000 });
   socket.connect();
-  const channel = socket.channel("room:lobby", payload);
+  const channel = socket.channel("room-demo:lobby", payload);
   const heard = [];
   channel.on("new_msg", (message) => heard.push(message));
   channel.on("missed", () => heard.push("missed"));

@@ -33,7 +33,7 @@ GAP = "Messages may be missing here."
 # The client as its documentation uses it. `log` has all that an application could notice.
 CLIENT = """authToken => {
   const socket = new Phoenix.Socket("/socket", {authToken});
-  const channel = socket.channel("room:lobby");
+  const channel = socket.channel("room-demo:lobby");
   const presence = new Phoenix.Presence(channel);
   Object.assign(window, {channel, log: [], heard: []});
   presence.onJoin(key => log.push(`+${key}`));

@@ -120,6 +120,6 @@ $("sign-out").onsubmit = submitAndReload(signOut);
 $("say").onsubmit = say;
 if (await checkSession()) {
   const handlers = { shouldRetry: checkSession, onSync: show, onTrouble: complain, onMessage: receive };
-  push = join("room:lobby", { token, payload, ...handlers });
+  push = join("room-demo:lobby", { token, payload, ...handlers });
   $("away").onchange = () => push("update", payload()).catch(complain);
 }
