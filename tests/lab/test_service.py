@@ -198,9 +198,11 @@ def test_the_journal_has_priorities_and_fields() -> None:
     """A warning has that priority in the journal, and the peer's name in a field."""
     with installed(config=LONELY) as host:
         host.check("systemctl", "start", "discoagent")
-        other = [f"{BIN}/discoagent", "--node", "b", "--socket", "/run/b.sock"]
-        other += ["--bind", "127.0.0.3:7800", "--join", "127.0.0.2:7800", "--state-dir", "/run/b"]
-        host.check("systemd-run", "-q", "--unit=b", *other)
+        other = [f"{BIN}/discoagent", "--node", "b", "--socket", "/run/b/sock"]
+        other += ["--bind", "127.0.0.3:7800", "--join", "127.0.0.2:7800"]
+        other += ["--state-dir", "/run/b/state"]
+        user = ["--uid=discoagent", "-p", "RuntimeDirectory=b"]  # as required without a key
+        host.check("systemd-run", "-q", "--unit=b", *user, *other)
         until(lambda: len(host.told("members")) == 2, "the other agent to be known")
         ours: dict[str, dict[str, str]] = {}
 

@@ -25,18 +25,20 @@ disco = Disco()
 disco.register("shared", port=8002, shared=True, verify=bool(os.environ["VERIFY"]))
 os.write(1, b"a worker has registered\\n")
 """
+KEY = "/etc/discoagent/cluster.key"  # the two agents run as different users
 # The container's root directory is empty but for mounts of the host's programs.
 SET_UP = f"""set -e
+{BIN}/discoctl keygen {KEY}; cp -p {KEY} /run/other.key
 systemd-sysusers; systemd-tmpfiles --create; systemctl start discoagent
 systemd-run -q {BIN}/discoagent --config /dev/null --node other --bind 127.0.0.1:7900 \
-  --join 127.0.0.1:7800 --socket /run/other.sock --state-dir /run/other
+  --join 127.0.0.1:7800 --socket /run/other.sock --state-dir /run/other --key-file /run/other.key
 mkdir -p /run/box/etc; cd /run/box; mkdir -m 1777 tmp; cp /etc/passwd /etc/group etc
 for it in bin lib lib64; do ln -s usr/$it $it; done"""
 SERVICES = {"leased", "own", "run", "wrapped", "shared"}
 
 
 def a_host(library, *drop_ins):
-    tree = files(*drop_ins, config='bind = "127.0.0.1:7800"\n') | {
+    tree = files(*drop_ins, config=f'bind = "127.0.0.1:7800"\nkey_file = "{KEY}"\n') | {
         "/etc/containers/containers.conf": podman.CONTAINERS,
         "/etc/containers/storage.conf": podman.STORAGE.format("vfs"),
         "/srv/shop.py": SHOP,

@@ -13,6 +13,10 @@ import pytest
 
 # The bits of capabilities(7) that tests name in the mark `root`.
 CAPABILITIES = {"CAP_DAC_READ_SEARCH": 2, "CAP_SYS_PTRACE": 19, "CAP_MKNOD": 27}
+UNSHARE_FLAGS = {
+    "namespaces": ("--net", "--pid", "--fork", "--mount-proc"),
+    "user namespaces": ("--map-user=1234",),
+}
 LAST_PID = Path("/proc/sys/kernel/ns_last_pid")
 
 
@@ -40,7 +44,7 @@ def own_group():
 def require_root(*privileges):
     """Skip the test unless it can act as any user, and has these privileges.
 
-    Each is one of the `CAPABILITIES`, `namespaces` or `ns_last_pid`.
+    Each is one of the `CAPABILITIES`, `namespaces`, `user namespaces` or `ns_last_pid`.
     """
     for privilege in ("root", *privileges):
         if lacking := _lacking(privilege):
@@ -53,9 +57,9 @@ def _lacking(privilege):
         if os.geteuid() != 0:
             return "root"
         return None if _works("true", user=65_534, group=65_534) else "the right to change the uid"
-    if privilege == "namespaces":  # seccomp or AppArmor may forbid them despite CAP_SYS_ADMIN
-        works = _works("unshare", "--net", "--pid", "--fork", "--mount-proc", "true")
-        return None if works else "unshare, or the right to create namespaces"
+    if privilege in UNSHARE_FLAGS:  # seccomp or AppArmor may forbid them despite CAP_SYS_ADMIN
+        works = _works("unshare", *UNSHARE_FLAGS[privilege], "true")
+        return None if works else f"unshare, or the right to create {privilege}"
     if privilege == "ns_last_pid":  # its mode allows more than the kernel does
         try:
             LAST_PID.write_text(LAST_PID.read_text())

@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -38,14 +39,16 @@ def endpoint(agent: AgentProcess) -> str:
     return str(agent.status()["bind"])
 
 
-def shout(endpoint: str, frame: bytes, times: int) -> None:
-    """Send a frame to an agent's ROUTER again and again, and wait until all of it has left."""
+@contextmanager
+def shouting(endpoint: str, frame: bytes, times: int) -> Iterator[None]:
+    """Send a frame to an agent's ROUTER again and again. Stay connected, so the user is known."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.set_hwm(0)
-        dealer.linger = 15_000
+        dealer.linger = 0
         dealer.connect(f"tcp://{endpoint}")
         for _ in range(times):
             dealer.send(frame)
+        yield
 
 
 def test_each_line_is_one_record(talkative: AgentProcess) -> None:
@@ -57,8 +60,8 @@ def test_each_line_is_one_record(talkative: AgentProcess) -> None:
             b.stop()
         with start_agent(directory, "x", join=[here], cluster="other"):
             agent.logged(REMEDIES["cluster"])
-        shout(here, b"\n\n", 1)
-        agent.logged("dropped a message")
+        with shouting(here, b"\n\n", 1):
+            agent.logged("dropped a message")
     agent.stop()
     records = said(agent)
 
@@ -91,13 +94,13 @@ def test_no_meta_value_is_logged(talkative: AgentProcess) -> None:
 def test_a_peer_that_misbehaves_cannot_flood_it() -> None:
     """The first message is logged, and `doctor` warns; a counter has the full number."""
     with scratch_directory() as directory, start_agent(directory) as agent:
-        shout(agent.bind, b"", FRAMES)
 
         def dropped() -> int:
             counters = agent.status()["counters"]
             return sum(n for name, n in counters.items() if name.startswith("mesh.router."))
 
-        wait_until(lambda: dropped() >= FRAMES)
+        with shouting(agent.bind, b"", FRAMES):
+            wait_until(lambda: dropped() >= FRAMES)
         ((subject, state, text, _),) = agent.findings()
         agent.stop()
         lines = [line for line in agent.lines if "dropped a message" in line]
