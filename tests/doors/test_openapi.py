@@ -13,6 +13,7 @@ from jsonschema import Draft202012Validator
 from discoagent.doors.http import api, broadcasts
 from tests.agent.harness import scratch_directory
 from tests.doors.door import Host
+from tests.doors.other_users import HANDSHAKE
 from tests.manual.documents import MANUAL
 from tests.waiting import DEADLINE
 
@@ -37,12 +38,6 @@ REGISTRATION = {
     "weights": {"passing": 3, "warning": 1},
     "tag_override": True,
     "tagged_addresses": {"wan": ["192.0.2.1", 80]},
-}
-HANDSHAKE = {
-    "Connection": "Upgrade",
-    "Upgrade": "websocket",
-    "Sec-WebSocket-Version": "13",
-    "Sec-WebSocket-Key": "A" * 22 + "==",
 }
 QUERIES = (
     *("instances?service=web&tag=v2&all=true", "instances/web/one", "resolve/web?key=a"),

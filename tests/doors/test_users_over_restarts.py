@@ -1,10 +1,8 @@
 """Ordinary users at a door with a user of its own, while the agent restarts."""
 
-import http.client
-import json
 import os
 import shutil
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack
 
 import aiohttp
 import pytest
@@ -13,6 +11,7 @@ from discoagent.client import Disco
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER
 from tests.doors.door import HttpDoor
+from tests.doors.other_users import sent, sockets_of
 from tests.doors.unprivileged import DOOR
 from tests.phoenix.sockets import OK, Client
 from tests.waiting import DEADLINE, wait_until
@@ -22,9 +21,12 @@ pytestmark = pytest.mark.root
 SERVICE = "/v1/agent/service"
 CHECK = "/v1/agent/check"
 MAINTENANCE = ("PUT", "/v1/agent/maintenance?enable=true", None)
-OF_ANYONE = [
+REGISTRATIONS = [
     ("PUT", f"{SERVICE}/register", {"Name": "new"}),
     ("PUT", "/v1/instances/leased/one", {"ttl": "1h"}),
+]
+OF_ANYONE = [
+    *REGISTRATIONS,
     ("POST", "/v1/broadcast", {"topic": "cache", "event": "flush"}),
     ("GET", "/v1/listen?topic=cache", None),
 ]
@@ -32,16 +34,6 @@ OF_THE_OWNER = [
     ("PUT", f"{SERVICE}/deregister/ending", None),
     ("PUT", "/v1/agent/check/pass/service:checked", None),
 ]
-
-
-@contextmanager
-def sockets_of(uid):
-    """Let the sockets that this block opens belong to a user."""
-    os.seteuid(uid)
-    try:
-        yield
-    finally:
-        os.seteuid(0)
 
 
 class Site(ExitStack):
@@ -70,13 +62,7 @@ class Site(ExitStack):
 
     def send(self, uid, *requests):
         """Send requests as a user; return a function that waits for their statuses."""
-        connections = []
-        for method, path, body in requests:
-            connection = http.client.HTTPConnection("127.0.0.1", self.door.port, timeout=DEADLINE)
-            connections.append(self.enter_context(closing(connection)))
-            with sockets_of(uid):
-                connection.connect()
-            connection.request(method, path, body and json.dumps(body))
+        connections = [self.enter_context(sent(uid, self.door.port, *it)) for it in requests]
         assert self.door.ask("/v1/services").status == 200  # so the door has read them
         return lambda: [self.enter_context(it.getresponse()).status for it in connections]
 
@@ -147,7 +133,7 @@ def test_a_door_that_the_next_agent_makes_privileged():
         assert statuses() == [403] * len(OF_ANYONE + OF_THE_OWNER)
         assert site.states() == {}
         site.agent.stop()
-        assert site.send(OWNER, *OF_ANYONE)() == [403] * len(OF_ANYONE)
+        assert site.send(OWNER, *REGISTRATIONS)() == [403, 403]
 
 
 @pytest.mark.parametrize("privileged", [False, True])

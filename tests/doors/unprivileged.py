@@ -5,7 +5,7 @@ from functools import partial
 
 from discoagent.aio import AsyncDisco
 from discoagent.doors import follower, program
-from discoagent.doors.http import broadcasts
+from discoagent.doors.http import broadcasts, registrations
 from discoagent.doors.http.__main__ import main
 from tests.agent.users import load_all_modules
 from tests.waiting import DEADLINE
@@ -15,7 +15,7 @@ DOOR = 4_100
 
 def become_the_door():
     load_all_modules()  # this user may be unable to read where they are
-    os.setgroups([])
+    os.setgroups([int(it) for it in os.environ.get("DOOR_GROUP", "").split()])
     os.setgid(DOOR)
     os.setuid(DOOR)
 
@@ -25,5 +25,7 @@ if __name__ == "__main__":
         follower.RESTART_SECONDS_MAX = float(seconds)
         # An agent that has just started may be slow to answer.
         program.AsyncDisco = broadcasts.AsyncDisco = partial(AsyncDisco, timeout=DEADLINE)
+    if "WITHOUT_SOCK_DIAG" in os.environ:
+        registrations.uid_of_peer = lambda *_: None
     become_the_door()
     main()

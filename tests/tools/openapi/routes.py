@@ -8,9 +8,13 @@ from tests.tools.openapi.components import BOOLEAN, INTEGER, STRING, array, ref
 JSON, STREAM = "application/json", "text/event-stream"
 EVENTS = [ref("event"), ref("message")]  # OpenAPI 3.1 cannot name the schema of a stream's items
 STALE = {"description": "The age of the data in ms, if it may be outdated.", "schema": INTEGER}
+REFUSED = (
+    "The access rules or the agent's policy refuse the request. Broadcasts and presence need a "
+    "token, or a user whom the agent's socket admits; others get the kind `permission`."
+)
 ERRORS = {
     "400": ("Invalid", "A parameter or the body is invalid. Nothing was changed."),
-    "403": ("Refused", "The access rules or the agent's policy refuse the request."),
+    "403": ("Refused", REFUSED),
     "404": ("NotFound", "There is no such instance, service, check or node."),
     "409": ("Conflict", "The agent reports a conflict with another registration."),
     "413": ("TooLarge", "The body is too large."),
