@@ -91,6 +91,14 @@ class OutputFile:
                 self._stream(data, accepts) if self._is_stream() else self._replace(data, accepts)
             )
 
+    def hidden_sibling(self, suffix: str) -> Path | None:
+        """Return the path for a hidden file that belongs to this one; None for a stream."""
+        with explained(self.path):
+            return None if self._is_stream() else self.path.with_name(f".{self._stem()}.{suffix}")
+
+    def _stem(self) -> str:
+        return os.fsdecode(os.fsencode(self.path.name)[:_STEM_BYTES_MAX])
+
     def _is_stream(self) -> bool:
         if self._descriptor is not None:
             return True
@@ -125,7 +133,7 @@ class OutputFile:
         return os.dup(self._descriptor)  # opened anew it would lose its position, or be denied
 
     def _replace(self, data: bytes, accepts: Callable[[Path], bool] | None) -> bool:
-        stem = os.fsdecode(os.fsencode(self.path.name)[:_STEM_BYTES_MAX])
+        stem = self._stem()
         if not self._tidied:
             _remove_leftovers(self.path.parent, stem)
             self._tidied = True
