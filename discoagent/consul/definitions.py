@@ -235,8 +235,8 @@ def _probe(fields: Fields) -> Check:
         return Check.grpc(target, **timing, **tls)
     if command is None:
         raise InvalidRequest("Check: must have TTL, HTTP, TCP or GRPC", field="Check")
-    if not isinstance(command, list):
-        rules.refuse("Args", "a list of words", command)
+    if not isinstance(command, list):  # without the value, which may have a secret
+        raise InvalidRequest('Args: must be a list of words such as ["ls", "/"]', field="Args")
     return Check.exec(command, **timing)
 
 

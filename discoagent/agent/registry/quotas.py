@@ -1,6 +1,7 @@
 """Quotas of local users: how many of this node's entries each may have, and how many bytes."""
 
 from collections import Counter
+from collections.abc import Callable
 
 from discoagent.agent.local_api.refusals import OverQuota
 from discoagent.core.chain import Chain
@@ -18,9 +19,10 @@ MIB = 1024 * 1024
 class UserShares:
     """Counts the entries of each user. Restored entries are included, as of the first check."""
 
-    def __init__(self, own: Chain) -> None:
-        """`own` is the chain of this node."""
+    def __init__(self, own: Chain, whole_of: Callable[[Entry], Entry]) -> None:
+        """`own` is the chain of this node; `whole_of` adds what one of its entries conceals."""
         self._own = own
+        self._whole_of = whole_of
         self._entries: Counter[int] | None = None
         self._bytes: Counter[int] = Counter()
 
@@ -74,7 +76,7 @@ class UserShares:
             self._entries = Counter()
             for entry in self._own:
                 if entry.shown:
-                    self.count(None, entry)
+                    self.count(None, self._whole_of(entry))
         return self._entries
 
 

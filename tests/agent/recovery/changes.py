@@ -93,13 +93,13 @@ class Clients:
         return self._rng.choice((["static"], ["process"], lease, lease))
 
     def _check(self, check_id):
-        """Return a check. The header of an `http` check is stored, but not replicated."""
+        """Return a check. Its header and its query are stored, but not replicated."""
         choice = self._rng.choice
         if check_id == "ttl":
             return {"kind": "ttl", "id": check_id, "interval_ms": choice((6_000, 60_000))}
         header = [["Token", choice("xy")]]
         url = "http://127.0.0.1:1/"
-        return {"kind": "http", "id": check_id, "target": url, "header": header, "rise": 2}
+        return {"kind": "http", "id": check_id, "target": f"{url}?a", "header": header, "rise": 2}
 
     # -- instances
 
