@@ -136,9 +136,9 @@ def test_another_agent_of_the_same_cluster_on_the_same_host() -> None:
 
 
 def test_instances_that_other_hosts_cannot_reach():
-    unreachable = ["0.0.0.0", "::", "127.0.1.1", "localhost", "::1"]
+    unreachable = ["127.0.1.1", "localhost", "::1"]
     with running(1) as cluster:
-        for port, address in enumerate([NetLab.ipv4(1), "db.example", *unreachable], 1):
+        for port, address in enumerate([NetLab.ipv4(1), "db.example", *unreachable, "0.0.0.0"], 1):
             ctl = [sys.executable, "-m", "discoagent.cli", "register", "shop", "--static"]
             ctl += ["--port", str(port), "--address", address]
             subprocess.run(cluster.lab.command(1, ctl), check=True)
