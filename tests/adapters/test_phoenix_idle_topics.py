@@ -13,7 +13,7 @@ from discoagent.api.protocol import WATCH_CREDIT
 from discoagent.client import Disco
 from discoagent.client._async import multiplexing
 from discoagent.phoenix.relays import Relay
-from discoagent.store.files import LISTENERS_NAME
+from discoagent.store.directory import LISTENERS_NAME
 from tests.adapters.presence_app import authorize
 from tests.agent.harness import NO_DOORS, Cluster, scratch_directory, start_agent
 from tests.agent.programs import few_topics, hung_lookups

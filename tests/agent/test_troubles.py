@@ -12,7 +12,7 @@ from discoagent.agent.registry.admission import Admission
 from discoagent.api import protocol
 from discoagent.errors import AgentUnavailable, Refused
 from discoagent.model.check import Check
-from discoagent.store.files import LEDGER_NAME
+from discoagent.store.directory import LEDGER_NAME
 from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.agent.programs.small_limits import ENTRIES, SECRET
 from tests.agent.users import STRANGER, as_user, privileges

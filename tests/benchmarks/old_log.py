@@ -14,7 +14,7 @@ from zlib import crc32
 
 from discoagent import Disco
 from discoagent.store.database import EVENTS_TOGETHER, insert
-from discoagent.store.files import FILE_NAME
+from discoagent.store.directory import FILE_NAME
 from discoagent.store.rows import pack_events, unpack_events
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.benchmarks.kit import load

@@ -15,6 +15,7 @@ from discoagent.agent.peers.seeds import Seeds
 from discoagent.core.effects import DialOutcome
 from discoagent.mesh import dialling
 from discoagent.store.files import Files
+from discoagent.store.names import Names
 from tests.agent.peers import test_seeds
 from tests.mesh.test_dialling import test_a_name_with_several_addresses as dialled
 from tests.sim.mutation import Mutants, Story
@@ -98,11 +99,11 @@ def every_answer_is_remembered(patch: pytest.MonkeyPatch) -> None:
 def the_state_of_another_name_is_removed(patch: pytest.MonkeyPatch) -> None:
     """A directory with the state of another node is emptied."""
 
-    def set_other_aside(self: Files, _: Any) -> None:
-        for each in self.path.parent.glob("agent.*"):
+    def set_other_aside(self: Names, _: Any) -> None:
+        for each in self.files.path.parent.glob("agent.*"):
             each.unlink()
 
-    patch.setattr(Files, "_set_other_aside", set_other_aside)
+    patch.setattr(Names, "_set_other_aside", set_other_aside)
 
 
 @mutants.caught_by(in_a_directory(test_identity.test_changes_in_the_ledger_come_along))
@@ -114,13 +115,13 @@ def the_ledger_stays_behind(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(in_a_directory(test_identity.test_the_number_of_other_names_is_limited))
 def every_name_is_kept(patch: pytest.MonkeyPatch) -> None:
     """The states of all former names are preserved."""
-    patch.setattr(Files, "_drop_oldest", lambda _: None)
+    patch.setattr(Names, "_drop_oldest", lambda _: None)
 
 
 def another_file_has_its_path() -> None:
     """A store whose file was replaced is not in place."""
     with tempfile.TemporaryDirectory() as directory:
-        store = Files(Path(directory), test_identity.RENAMED, lambda: 0)
+        store = Files(Path(directory), lambda: 0)
         store.open()[0].close()
         assert store.in_place()
         store.path.rename(store.path.with_name("former"))

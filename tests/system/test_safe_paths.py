@@ -12,7 +12,7 @@ import pytest
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, write_new
-from discoagent.store.files import StateDirectory
+from discoagent.store.directory import StateDirectory
 from discoagent.store.rows import Identity
 from discoagent.store.store import Store
 from discoagent.system import accounts, safe_paths

@@ -15,7 +15,7 @@ from discoagent.config.config import Config
 from discoagent.core.messages import KeyRing
 from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, write_new
-from discoagent.store.files import make_directory
+from discoagent.store.directory import make_directory
 from discoagent.system.file_rights import exposure
 from tests.agent.harness import scratch_directory
 from tests.machines.probes import own_group
