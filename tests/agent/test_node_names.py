@@ -1,6 +1,5 @@
 """Names of nodes in a cluster with a key: namesakes, images, renamed hosts, reused addresses."""
 
-import shutil
 from functools import partial
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from discoagent.errors import Conflict
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import Cluster, own_loopback, scratch_directory, start_agent
+from tests.store.stores import copied
 from tests.waiting import wait_until
 
 
@@ -76,7 +76,7 @@ def test_each_copy_of_an_image_gets_a_node_key_of_its_own(cluster):
     key_seen(seed, "image")
     image.stop()
     for node in ("x", "y"):
-        shutil.copytree(image.state, cluster.directory / f"{node}.state")
+        copied(image.state, cluster.directory / f"{node}.state")
         start(cluster, node)
     keys = {node: key_seen(seed, node) for node in ("image", "x", "y")}
 

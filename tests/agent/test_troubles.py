@@ -190,7 +190,7 @@ def test_a_slow_disk(directory):
     program = "tests.agent.programs.slow_disk"
     with start_agent(directory, program=program) as agent, agent.raw() as asker:
         for number in range(5):
-            asker.register("web", id=str(number), lifetime=["static"])
+            asker.register("web", id=str(number), lifetime=["lease", 600_000])
 
         assert [it[:2] for it in agent.findings()] == [("disk", "warning")]
         agent.stop()

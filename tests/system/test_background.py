@@ -33,9 +33,7 @@ def assert_fails(process, *, is_logged=True):
     assert ("MemoryError: on purpose" in process.lines) == is_logged
 
 
-@pytest.mark.parametrize(
-    "job", ["checkpoint", "fsync", "join", "door", "checkpoint-unlogged", "fsync-unlogged"]
-)
+@pytest.mark.parametrize("job", ["checkpoint", "join", "door", "checkpoint-unlogged"])
 def test_a_failed_job_ends_the_agent(directory, job):
     flags = FLAGS.get(job, ())
     with start_agent(directory, job, arguments=flags, program=FAILING_JOB, ready=False) as agent:

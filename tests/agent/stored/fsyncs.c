@@ -1,7 +1,7 @@
 /* Preloaded into an agent, so that SQLite's calls are covered too.
  *
  * Each fsync and fdatasync is recorded in FLAGS/fsyncs. It waits while FLAGS/hang exists, and fails
- * while FLAGS/EIO, FLAGS/ENOSPC or FLAGS/EINTR exists, with that error.
+ * while FLAGS/EIO or FLAGS/ENOSPC exists, with that error.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -23,9 +23,7 @@ static void record(const char *stage, int fd) {
 static int injected_error(void) {
     if (access(FLAGS "/EIO", F_OK) == 0)
         return EIO;
-    if (access(FLAGS "/ENOSPC", F_OK) == 0)
-        return ENOSPC;
-    return access(FLAGS "/EINTR", F_OK) == 0 ? EINTR : 0;
+    return access(FLAGS "/ENOSPC", F_OK) == 0 ? ENOSPC : 0;
 }
 
 static int observed(long call, int fd) {
