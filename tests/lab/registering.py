@@ -16,9 +16,6 @@ LOSSES = {
         rm {CONFIG}/leave.toml; {RESTART}""",
     "a damaged state": f"systemctl stop discoagent; seq 9999 > {STATE}/agent.db; {RESTART}",
     "a deleted state": f"systemctl stop discoagent; rm {STATE}/agent.db*; {RESTART}",
-    "a new node": f"""echo 'node = "other"' > {CONFIG}/node.toml; {RESTART}""",
-    "a further node": f"sed -i s/other/third/ {CONFIG}/node.toml; {RESTART}",
-    "a former node": f"sed -i s/third/other/ {CONFIG}/node.toml; {RESTART}",
     "a new cluster": f"""echo 'cluster = "other"' > {CONFIG}/cluster.toml; {RESTART}""",
     "the former cluster": f"rm {CONFIG}/cluster.toml; {RESTART}",
 }

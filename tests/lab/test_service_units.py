@@ -8,6 +8,7 @@ import pytest
 from tests.house.project import ROOT
 from tests.lab.installed import BIN, Installed, installed, program, python
 from tests.lab.registering import (
+    CONFIG,
     LEAVE,
     LOSSES,
     RESTART,
@@ -117,6 +118,9 @@ def doctor_names_each_service_without_an_instance(host):
     assert (instances(host), unit_warnings(host)) == (AS_DESCRIBED, [])
 
 
+NEW_NODE = f"""echo 'node = "other"' > {CONFIG}/node.toml"""
+
+
 def a_complete_state_restarts_no_unit(host):
     """So each change of an instance lasts."""
     shell(host, "discoctl update web --port 81; discoctl drain one; discoctl maint on cache")
@@ -128,7 +132,7 @@ def a_complete_state_restarts_no_unit(host):
         until(lambda: instances(host), "the instances")
         assert (invocations(host), instances(host)) == (before, changed)
 
-    for script in (RESTART, f"hostname renamed; {RESTART}"):
+    for script in (RESTART, f"hostname renamed; {RESTART}", f"{NEW_NODE}; {RESTART}"):
         shell(host, script)
         assert_nothing_is_undone()
 

@@ -1,15 +1,16 @@
-"""Merges the stored states of two node names when a host is renamed.
+"""The migration that joins two stored states of one host, which have different node names.
 
-A rename copies the entries. The former name keeps its rows, because it may return at a reboot or
-by the `node` setting, where nothing is inherited. So both states may have outdated copies.
+Releases up to 0.19.0 copied the entries at a rename, and kept a state for each name. So both may
+have outdated copies. Today a state is renamed in place. One is set aside only if the host was not
+recognised, as in a state of those releases, or after a change of its machine id.
 
 A state consists of *facts*: each registration, the maintenance of each instance and of the node,
 and each check of the node. For each fact the latest change wins, and its end is a change too. A
 state that never had a fact does not affect it.
 
 `updated_ms` cannot order the changes, because a check result or a new address also advances it.
-Instead, a state that begins to be used records a *version* of each fact: a digest and a logical
-time. A fact that no longer matches its digest has changed since.
+Instead, a state that is joined or taken back records a *version* of each fact: a digest and a
+logical time. A fact that no longer matches its digest has changed since.
 
 So a request that only repeats an outdated copy is not a change, and the merge undoes it. And a
 deregistration also ends the other name's copy, even one that was registered again with a new port.
@@ -94,7 +95,7 @@ class _State(MergeInput):
 def continued(own: Read, former: Read | None) -> Read:
     """Return the state with which a name continues, with the versions of its facts.
 
-    `former` is the state that the host's former name has written in this boot, if it is inherited.
+    `former` is the state that this host has written under its former name, if any.
     """
     if former is None:
         return own._replace(versions=_pack(_State(own, None).versions))
