@@ -9,6 +9,7 @@ from discoagent.agent.health import command, process_reaper
 from discoagent.errors import NoInstance
 from discoagent.system import accounts
 from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
+from tests.agent.virtual.agents import Hosts, virtual_hosts
 from tests.store.writer import wait_for_slow_disks
 from tests.waiting import DEADLINE
 
@@ -41,3 +42,10 @@ def asker(agent: AgentProcess) -> Iterator[Raw]:
         for instance in raw.list():
             with suppress(NoInstance):  # it may end by itself just now
                 raw.ask("deregister", id=instance.name)
+
+
+@pytest.fixture
+def hosts(monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
+    """A world for agents on virtual time."""
+    with virtual_hosts(monkeypatch) as world:
+        yield world

@@ -17,19 +17,12 @@ from discoagent.model.instance import Body, Instance, Lifetime
 from tests.agent.harness import Cluster, Raw, scratch_directory, start_agent
 from tests.agent.local_world import in_world, refusal
 from tests.agent.users import OWNER, STRANGER, as_user
-from tests.agent.virtual.agents import virtual_hosts
 from tests.waiting import DEADLINE, wait_until
 
 STATIC = ["static"]
 URL = "http://127.0.0.1:1/health"
 QUERY = Check.http(f"{URL}?token=s3cret", header={"X-Key": "key"}, id="query")
 LISTED = Check.http(f"{URL}?...", id="query")
-
-
-@pytest.fixture
-def hosts(monkeypatch):
-    with virtual_hosts(monkeypatch) as hosts:
-        yield hosts
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from discoagent.agent.health.checker import Checker
 from tests.agent.harness import scratch_directory
-from tests.agent.virtual.agents import virtual_hosts
 from tests.doors.door import Host
 
 BAD = "\udce9"
@@ -68,11 +68,12 @@ FORMATS = {
 
 
 @pytest.fixture
-def agent(monkeypatch):
-    with virtual_hosts(monkeypatch) as hosts:
-        agent = hosts.add("a")
-        agent.start()
-        yield agent
+def agent(monkeypatch, hosts):
+    # After a command, an agent ends all other children of its process, which is the test's here.
+    monkeypatch.setattr(Checker, "_ask", lambda *_: lambda: None)
+    agent = hosts.add("a")
+    agent.start()
+    return agent
 
 
 @pytest.mark.parametrize("suffix", FORMATS)

@@ -6,17 +6,10 @@ from discoagent.agent.host import credentials
 from discoagent.agent.local_api.server import ApiServer
 from discoagent.model.instance import Instance
 from discoagent.store.ledger import Ledger
-from tests.agent.virtual.agents import virtual_hosts
 
 HOUR = 3_600
 HEARTBEAT = 1.0
 WAYS = ("renew", "register", "retrack", "retrack with its meta", "track")
-
-
-@pytest.fixture
-def hosts(monkeypatch):
-    with virtual_hosts(monkeypatch) as hosts:
-        yield hosts
 
 
 @pytest.fixture
