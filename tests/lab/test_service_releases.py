@@ -96,15 +96,16 @@ def changing_the_release_undoes_nothing(host, other, upgrade, rollback):
 
 def each_loss_heals(host, other, upgrade):
     host.write(f"{CONFIG}/join.toml", f'join = ["{netlab.NetLab.ipv4(2)}:7800"]\n')
+    host.do("discoctl maint off db")
     reinstall = upgrade.replace("apt-get install", "apt-get reinstall")
     leaving = f"echo 'leave_on_stop = true' > {CONFIG}/leave.toml; {RESTART}\n{reinstall}"
     leaving += f"\nrm {CONFIG}/leave.toml; discoctl reload"
     for loss, script in {**LOSSES, "leave_on_stop": leaving}.items():
-        if "former" in loss:  # its stored maintenance would return
+        if "former" in loss:  # its stored drain would return
             continue
         if loss == "a new cluster":
             shell(other, script)
-        host.do("discoctl maint on db")  # its end shows that the instances are new ones
+        host.do("discoctl drain db")  # its end shows that the instances are new ones
         host.do(script)
         began, now = time.monotonic(), status(host)
         until(lambda node=now["node"]: seen(other, node) == HEALED, loss)

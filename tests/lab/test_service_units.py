@@ -149,6 +149,10 @@ def a_complete_state_restarts_no_unit(host):
 
 
 def a_lost_state_restarts_them(host):
+    shell(host, LEAVE)
+    assert instances(host) == AS_DESCRIBED | {"cache": ("maint", None)}
+    shell(host, "discoctl maint off cache")
+
     for loss, script in LOSSES.items():
         before = invocations(host)
         shell(host, script)

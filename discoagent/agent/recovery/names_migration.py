@@ -4,9 +4,9 @@ Releases up to 0.19.0 copied the entries at a rename, and kept a state for each 
 have outdated copies. Today a state is renamed in place. One is set aside only if the host was not
 recognised, as in a state of those releases, or after a change of its machine id.
 
-A state consists of *facts*: each registration, the maintenance of each instance and of the node,
-and each check of the node. For each fact the latest change wins, and its end is a change too. A
-state that never had a fact does not affect it.
+A state consists of *facts*: each registration, the maintenance of each instance, each id and the
+node, and each check of the node. For each fact the latest change wins, and its end is a change too.
+A state that never had a fact does not affect it.
 
 `updated_ms` cannot order the changes, because a check result or a new address also advances it.
 Instead, a state that is joined or taken back records a *version* of each fact: a digest and a
@@ -26,6 +26,7 @@ from zlib import crc32
 from discoagent.agent.recovery.merge_input import MergeInput, joined_tombstones
 from discoagent.agent.registry.instances import fitted
 from discoagent.agent.stored.interim import ref_of
+from discoagent.agent.stored.maintained import UserKey, maintained_rows
 from discoagent.agent.stored.node_health import NodeCheck, StoredNode
 from discoagent.agent.stored.rows import FormerEntry, carried_over, node_row, tombstone_row
 from discoagent.agent.stored.tombstones import deregistered, replaced, tombstones_of
@@ -86,6 +87,8 @@ class _State(MergeInput):
         facts: dict[int, object] = {_NODE_MAINT: self.maint}
         for name, check in self.checks.items():
             facts[_node_check(name)] = of(check.held).packed(), check.private, check.uid
+        for user_key, maintained in self.maintained.items():
+            facts[_id_maintenance(user_key)] = maintained.mode
         for key, it in self.entries.items():
             facts[_registration(it.entry)] = _requested(it)
             facts[_maintenance(key)] = _maint_of(it.entry)
@@ -108,6 +111,7 @@ def continued(own: Read, former: Read | None) -> Read:
     tombstones = joined_tombstones(older, newer)
     facts = older.versions.keys() | newer.versions.keys()
     versions = {fact: _latest(states, fact).version(fact) for fact in facts}
+    modes_kept: dict[Key, Mode | None] = {}
     for key in dict.fromkeys((*older.entries, *newer.entries)):
         holders = [it for it in states if key in it.entries and _lasts(it.entries[key], states)]
         if not holders:
@@ -119,11 +123,25 @@ def continued(own: Read, former: Read | None) -> Read:
             versions[lost] = _Version(versions[won].time, _ENDED)
         modes = {it: _maint_of(it.entries[key].entry) for it in holders}
         maint = _merged_maint(modes, _maintenance(key))
+        modes_kept[key] = maint
         rows.append(_row(winner, key, maint, node))
         for name in tombstones_of(winner.entries[key].entry):
             tombstones.discard(name)
-    rows += map(tombstone_row, tombstones)
+    rows += [*map(tombstone_row, tombstones), *_maintained(states, modes_kept)]
     return own._replace(entries={row.key: row for row in rows}, versions=_pack(versions))
+
+
+def _maintained(states: tuple[_State, ...], modes: dict[Key, Mode | None]) -> list[StoredEntry]:
+    """Return the rows of the ids in maintenance. That of an instance follows its joined mode."""
+    kept = {}
+    for name in dict.fromkeys(name for it in states for name in it.maintained):
+        state = _latest(states, _id_maintenance(name))
+        held = state.entries.get(name.key)
+        if (it := state.maintained.get(name)) is not None and (
+            it.absent_ms is not None or held is None or modes.get(name.key) == _maint_of(held.entry)
+        ):
+            kept[name] = it
+    return maintained_rows(kept.items())
 
 
 def _latest(states: Iterable[_State], fact: int) -> _State:
@@ -185,6 +203,10 @@ def _registration(entry: Entry) -> int:
 
 def _maintenance(key: Key) -> int:
     return name_hash(f"maint {int(key[0])} {key[1]}/{key[2]}")
+
+
+def _id_maintenance(name: UserKey) -> int:
+    return name_hash(f"maint of uid {name.uid} {name.key[1]}/{name.key[2]}")
 
 
 def _node_check(name: str) -> int:

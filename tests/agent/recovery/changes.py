@@ -35,6 +35,8 @@ class Clients:
             self._change_check: 1,
             self._deregister: 1,
             self._maint: 2,
+            self._maint_and_end: 1,
+            self._end_absent_maint: 0.5,
             self._drain: 2,
             self._reload: 1,
             self._track: 1,
@@ -161,6 +163,19 @@ class Clients:
 
     def _maint(self):
         self._ask_for_instance("maint", **self._maintenance())
+
+    def _maint_and_end(self):
+        """Leave an id in maintenance without an instance, as when its application exits."""
+        name = self._rng.choice(IDS)
+        lease = {"service": "web", "id": name, "lifetime": ["lease", 60_000], "replace": True}
+        if self._ask("register", **lease):
+            self._registered.pop(name, None)
+            self._ask("maint", id=f"web/{name}", **self._maintenance())
+            self._ask("deregister", id=f"web/{name}", own=True)
+
+    def _end_absent_maint(self):
+        if absent := sorted(self._agent.incarnation.registry.maintenance.absent()):
+            self._ask("maint", id=f"web/{self._rng.choice(absent)[2]}", on=False)
 
     def _drain(self):
         self._ask_for_instance("drain", on=self._rng.random() < 0.8)

@@ -84,6 +84,15 @@ def test_maintenance_takes_any_reason(host):
     put(host, "service/maintenance/none?enable=true", status=404)
 
 
+def test_a_deregistration_ends_the_maintenance(host):
+    put(host, "service/register", {"Name": "again"})
+    put(host, "service/maintenance/again?enable=true")
+    put(host, "service/deregister/again")
+    put(host, "service/register", {"Name": "again"})
+
+    assert host.disco.get("again").state == "passing"
+
+
 def test_everything_outlasts_restarts_of_agent_and_door():
     with scratch_directory() as directory, Host(directory) as host:
         put(host, "service/register", {"Name": "Order API", "ID": "o:1", "Check": UP})
