@@ -59,8 +59,8 @@ class OldTokens:
         is_own_token = giver is not None and giver.node == agent.node
         if is_own_token and self._log_broken_at.get(agent.node, -math.inf) < kept.at:
             return node != agent.node and agent.started_at >= kept.at  # it changed meanwhile
-        other = self._hosts.agents[node]
-        has_restarted = not other.is_running or other.started_at >= kept.at
+        other = self._hosts.agents.get(node)  # None for a former name
+        has_restarted = other is None or not other.is_running or other.started_at >= kept.at
         was_in_handover = node in vector and not vector[node][1]
         return has_restarted or was_in_handover or agent.started_at >= kept.at
 

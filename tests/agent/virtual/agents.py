@@ -24,6 +24,7 @@ from discoagent.api import zmtp
 from discoagent.client.session import error_of
 from discoagent.config.config import Config
 from discoagent.core.entry import new_incarnation
+from discoagent.store.directory import LASTING_NAME
 from tests.agent.harness import scratch_directory
 from tests.agent.virtual.disks import Disks
 from tests.agent.virtual.network import Network
@@ -169,6 +170,20 @@ class Agent:
         assert task.cancelled()
         shutil.rmtree(self.state_dir)
         files.rename(self.state_dir)
+
+    def unsynced_files(self):
+        """Return the database and the ledger, as the kernel might have written them by now."""
+        files = (it for it in self.state_dir.glob("agent.*") if it.name != LASTING_NAME)
+        return {it.name: it.read_bytes() for it in files}
+
+    def cut_power(self, files):
+        """Kill it, and go back to these `unsynced_files`."""
+        self.kill()
+        for name in self.unsynced_files():
+            (self.state_dir / name).unlink()
+        for name, data in files.items():
+            (self.state_dir / name).write_bytes(data)
+            (self.state_dir / name).chmod(0o600)
 
     def ask(self, operation, /, **arguments):
         """Return the result of a request, or raise its error."""
