@@ -10,8 +10,8 @@ from discoagent.model.instance import HEALTHY
 UNSYNCED = ("leases", "reports_due", "deregistrations_due", "last_results")
 
 
-def synced_part(state):
-    """Keep static instances, leases and the node's settings, without the results of checks."""
+def synced_part(state, wall_ms):
+    """Keep static instances, leases, maintenance and the node's checks, without their results."""
     unsynced = {
         key
         for key, it in state.bodies.items()
@@ -24,7 +24,13 @@ def synced_part(state):
     tables["bodies"] = {key: _requested(it) for key, it in tables["bodies"].items()}
     checks = {key: it._replace(held=of(it.held)) for key, it in state.node_checks.items()}
     dropped = {name: {} for name in UNSYNCED} | {"tombstones": set(), "peers": set()}
-    return replace(state, **tables, **dropped, node_checks=checks)
+    # The start, the drain and the end of a process cause no sync, so its id may seem absent or not.
+    maintained = {
+        name: (it.mode, None if name.key in unsynced else it.drained_owner)
+        for name, it in state.maintained.items()
+        if it.own_process is None and not it.is_over(wall_ms)
+    }
+    return replace(state, **tables, **dropped, node_checks=checks, maintained=maintained)
 
 
 def _requested(body):
