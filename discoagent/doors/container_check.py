@@ -12,5 +12,5 @@ def is_of_container(held: Json) -> bool:
     One that 0.2.0 has stored has no id. No migration can add it: only the engine knows the
     container's condition, which the id names.
     """
-    is_marked = held["kind"] == "ttl" and held["interval_ms"] == PLAIN.interval_ms
+    is_marked = held["kind"] == "ttl" and held.get("interval_ms") == PLAIN.interval_ms
     return is_marked and str(held.get("id", CHECK_PREFIX)).startswith(CHECK_PREFIX)
