@@ -5,7 +5,7 @@ import pytest
 from discoagent.agent.host.credentials import ProcessFacts, process_owner, user_owner
 from discoagent.agent.stored.sync_rules import is_lasting, overlaid
 from discoagent.core.entry import Kind
-from discoagent.model.instance import Owner
+from discoagent.model.instance import NO_META, Body, Lifetime, Owner
 from discoagent.store.rows import StoredEntry
 
 OWNERS = {
@@ -41,6 +41,15 @@ def test_beside_a_partial_file_it_also_gives_what_needed_no_sync():
 
     assert overlaid(older, copy, is_partial=True) == rows("static 2", "process 1")
     assert overlaid({}, copy, is_partial=True) == copy
+
+
+def test_the_later_version_of_a_process_counts_beside_a_partial_file():
+    """Otherwise the database would bring a maintenance back whose end was synced."""
+    body = Body("10.0.0.1", 80, (), NO_META, "passing", Lifetime("process", pid=7), 1, 1, (1, 1))
+    first, second = (rows("process", body=body._replace(updated_ms=it).pack()) for it in (1, 2))
+
+    assert overlaid(first, second, is_partial=True) == second
+    assert overlaid(second, first, is_partial=True) == second
 
 
 @pytest.mark.parametrize(("body", "deadline"), [(b"", 9), (b"changed", 5)])
