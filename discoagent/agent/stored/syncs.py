@@ -6,9 +6,10 @@ from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import Any
 
+from discoagent.agent.stored.rows import TOMBSTONE
 from discoagent.agent.stored.sync_rules import EXEMPT_CAUSES, Need, need_by_lifetime
 from discoagent.core.effects import EntryEvent
-from discoagent.core.entry import Key, Kind
+from discoagent.core.entry import CauseWord, Key, Kind
 from discoagent.store.rows import Row
 from discoagent.store.store import Store
 
@@ -17,7 +18,8 @@ SOON_SECONDS = 1.0  # so leases cause at most one sync a second
 RETRY_SECONDS = 5.0
 OTHERS_MAX = 256  # changed rows that need no sync, but join the next one
 CATCH_UP_SECONDS = 30.0  # between two new files for the changes beyond that
-_PRESENCE, _NONE, _NOW = Kind.PRESENCE, Need.NONE, Need.NOW  # quicker than the enums' attributes
+_PRESENCE, _MEMBER = Kind.PRESENCE, Kind.MEMBER  # quicker than the enums' attributes
+_NONE, _NOW = Need.NONE, Need.NOW
 
 
 class Syncs:
@@ -25,6 +27,8 @@ class Syncs:
 
     Only a few changes that need no sync are remembered. So they cost no memory, and delay no
     answer. After more of them, the lasting file is *partial* until a new one has been written.
+    Check results of static instances and leases, and the node's tables, are always remembered,
+    because a start takes those rows even from a partial file.
     """
 
     def __init__(
@@ -44,6 +48,7 @@ class Syncs:
         self.awaited_changes = 0  # so far; an answer waits if its request has raised this
         self._need = Need.NONE  # of the changes that `keep` gets next
         self._static_metas: set[Key] = set()  # among those changes
+        self._checked: set[Key] = set()  # likewise: static instances and leases with a new result
         self._needed: dict[Key, Row | None] = {}  # these two are for the next sync
         self._others: dict[Key, Row | None] = {}
         self._is_partial = False
@@ -68,6 +73,8 @@ class Syncs:
                     self._static_metas.add(entry.key)
             elif event.cause.word not in EXEMPT_CAUSES:
                 self.require(need)
+            elif event.cause.word == CauseWord.CHECK:
+                self._checked.add(entry.key)
 
     def require(self, need: Need) -> None:
         """Record the `Need` of a change that `keep` will get."""
@@ -77,15 +84,20 @@ class Syncs:
     def keep(self, rows: Mapping[Any, Row | None]) -> None:
         """Collect changed rows, which the store has just got."""
         need, self._need = self._need, _NONE
-        if need or self._needed or not self._is_partial:
-            metas, needed = self._static_metas, self._needed
-            for key, row in rows.items():
-                if key[0] is not _PRESENCE or key in metas:
-                    (needed if need or key in needed else self._others)[key] = row
-            if len(self._others) > OTHERS_MAX:
-                self._is_partial = True
-                self._others.clear()
-        self._static_metas.clear()
+        metas, checked, needed = self._static_metas, self._checked, self._needed
+        for key, row in rows.items():
+            if key[0] is _PRESENCE and key not in metas:
+                continue
+            is_table = key[0] is _MEMBER and key[:2] != TOMBSTONE  # processes make many of those
+            if need or is_table or key in needed or key in checked:
+                needed[key] = row
+            elif not self._is_partial:
+                self._others[key] = row
+        if len(self._others) > OTHERS_MAX:
+            self._is_partial = True
+            self._others.clear()
+        metas.clear()
+        checked.clear()
         if need is _NOW:
             self._is_due = True
         elif need and self._soon is None and not self._is_closed:
@@ -93,7 +105,15 @@ class Syncs:
 
     def replaced(self) -> None:
         """Record that the store has got all rows, which it syncs by itself."""
-        self._needed, self._others, self._is_partial = {}, {}, False
+        self._is_partial = False
+        self._take_changes()
+
+    def _take_changes(self) -> dict[Key, Row | None]:
+        if self._soon is not None:
+            self._soon.cancel()
+        changes = self._others | self._needed
+        self._needed, self._others, self._soon = {}, {}, None
+        return changes
 
     # ---- syncs
 
@@ -104,19 +124,17 @@ class Syncs:
             self._awaited = self._sync()
 
     def _sync_now(self) -> None:
-        self._soon = None
         self._write_ahead()
-        if self._needed:
+        if self._soon is not None:  # else that has requested the sync
             self._sync()
 
     def _sync(self) -> int:
         if self._store.needs_all_rows:
             return self._sync_all()
-        changes, self._needed, self._others = self._others | self._needed, {}, {}
         if self._is_partial:
             delay = self._new_file_at + CATCH_UP_SECONDS - self._loop.time()
             self._sync_all_after(max(delay, SOON_SECONDS))
-        return self._store.sync(changes, is_partial=self._is_partial)
+        return self._store.sync(self._take_changes(), is_partial=self._is_partial)
 
     def _sync_all(self) -> int:
         if self._new_file is not None:
@@ -126,8 +144,13 @@ class Syncs:
         return self._store.sync_all(self._all_rows())
 
     def _sync_all_after(self, seconds: float) -> None:
-        if self._new_file is None and not self._is_closed:
-            self._new_file = self._loop.call_later(seconds, self._catch_up)
+        """Write a new file after at most so many seconds."""
+        former = self._new_file
+        if self._is_closed or (former and former.when() <= self._loop.time() + seconds):
+            return
+        if former is not None:
+            former.cancel()
+        self._new_file = self._loop.call_later(seconds, self._catch_up)
 
     def _catch_up(self) -> None:
         self._new_file = None
