@@ -41,6 +41,7 @@ from tests.waiting import DEADLINE
 
 T = TypeVar("T")
 ME = ClientCredentials(os.getuid(), os.getgid(), os.getpid(), in_container=False)
+FOR_ANOTHER = {"via": "http/7"}  # so a maintenance that the holder of a lease sets is not its own
 STRANGER = ClientCredentials(4_001, 4_001, 0, in_container=True)
 ROOT = ClientCredentials(0, 0, 0, in_container=True)
 EXECUTABLE = os.path.realpath(sys.executable)

@@ -5,6 +5,7 @@ from signal import SIGKILL, SIGTERM
 import pytest
 
 from discoagent.model.instance import Instance
+from tests.agent.local_world import FOR_ANOTHER
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
 
@@ -13,7 +14,7 @@ pytestmark = pytest.mark.releases
 
 def registered(host, name):
     """Register a lease, and return its state."""
-    answer = host.ask("register", service=name, lifetime=["lease", 3_600_000])
+    answer = host.ask("register", service=name, lifetime=["lease", 3_600_000], meta=FOR_ANOTHER)
     return Instance.from_row(answer["row"]).state
 
 

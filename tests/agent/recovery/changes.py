@@ -94,6 +94,10 @@ class Clients:
         lease = ["lease", self._rng.choice((8_000, 60_000))]
         return self._rng.choice((["static"], ["process"], lease, lease))
 
+    def _child_lifetime(self):
+        self._child = self._child or self._processes.enter_context(a_process())
+        return ["process", self._child.pid]
+
     def _check(self, check_id):
         """Return a check. Its header and its query are stored, but not replicated."""
         choice = self._rng.choice
@@ -112,8 +116,7 @@ class Clients:
             checks[0] |= {"initial": "critical", "deregister_after_ms": 20_000}
         lifetime = self._lifetime()
         if self._rng.random() < 0.15:
-            self._child = self._child or self._processes.enter_context(a_process())
-            lifetime = ["process", self._child.pid]
+            lifetime = self._child_lifetime()
         self._send_registration(
             {
                 "service": "web",
@@ -167,11 +170,11 @@ class Clients:
     def _maint_and_end(self):
         """Leave an id in maintenance without an instance, as when its application exits."""
         name = self._rng.choice(IDS)
-        lease = {"service": "web", "id": name, "lifetime": ["lease", 60_000], "replace": True}
-        if self._ask("register", **lease):
+        lifetime = self._child_lifetime()
+        if self._ask("register", service="web", id=name, lifetime=lifetime, replace=True):
             self._registered.pop(name, None)
             self._ask("maint", id=f"web/{name}", **self._maintenance())
-            self._ask("deregister", id=f"web/{name}", own=True)
+            self._ask("deregister", id=f"web/{name}")
 
     def _end_absent_maint(self):
         if absent := sorted(self._agent.incarnation.registry.maintenance.absent()):

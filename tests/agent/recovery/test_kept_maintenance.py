@@ -7,12 +7,13 @@ import pytest
 
 from discoagent.model.instance import Instance
 from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.local_world import FOR_ANOTHER
 from tests.agent.virtual.agents import virtual_hosts
 from tests.cli.ctl import ARGV, environment
 from tests.processes import Running
 from tests.waiting import wait_until
 
-LEASE = {"service": "shop", "id": "one", "lifetime": ["lease", 3_600_000]}
+LEASE = {"service": "shop", "id": "one", "lifetime": ["lease", 3_600_000], "meta": FOR_ANOTHER}
 DAY_MS = 24 * 3_600_000
 
 

@@ -1,5 +1,6 @@
 """Maintenance belongs to an id and its user, and outlasts the process or the lease."""
 
+import os
 from contextlib import closing
 
 import pytest
@@ -39,7 +40,7 @@ def on(**arguments):
 def absent_lease(world, asker=ME, **names):
     """Leave an id in maintenance without an instance."""
     made = world.ask("register", asker, **SHOP | names, **LEASE)
-    maint(world, id=made.name)
+    maint(world, ROOT, id=made.name)
     world.ask("deregister", asker, id=made.name, own=True)
 
 
@@ -66,7 +67,7 @@ async def test_the_next_process_begins_in_maintenance():
 async def test_it_outlasts_a_lease_that_lapses():
     with closing(World()) as world:
         world.ask("register", **SHOP, lifetime=["lease", 100])
-        maint(world, id="one")
+        maint(world, ROOT, id="one")
         await world.event(3)
 
         assert next_state(world) == "maint"
@@ -114,7 +115,7 @@ async def test_the_next_instance_keeps_the_end_but_not_the_drain():
 async def test_it_ends_while_the_id_is_absent(for_ms, days, state):
     with closing(World()) as world:
         world.ask("register", **SHOP, **LEASE)
-        maint(world, id="one", for_ms=for_ms)
+        maint(world, ROOT, id="one", for_ms=for_ms)
         world.wall_ms += 0 if for_ms else 30 * DAY_MS  # the time with an instance does not count
         world.ask("deregister", id="one", own=True)
         world.wall_ms += days * DAY_MS
@@ -169,6 +170,17 @@ async def test_a_process_that_sets_its_own_maintenance_speaks_only_for_itself(is
 
         assert next_state(world, replace=True) == "passing"
         assert not world.registry.local_state.maintained.by_user
+
+
+@pytest.mark.parametrize(("meta", "state"), [({}, "passing"), ({"via": "http/7"}, "maint")])
+async def test_so_does_the_holder_of_a_lease_but_not_the_http_door(meta, state):
+    with closing(World()) as world:
+        world.ask("register", ME._replace(pid=os.getppid()), **SHOP, **LEASE, meta=meta)
+        world.ask("register", **SHOP, **LEASE, meta=meta)  # its successor
+        maint(world, id="one")
+        world.ask("deregister", id="one", own=True)
+
+        assert next_state(world, meta=meta) == state
 
 
 async def test_its_own_maintenance_does_not_shorten_that_of_an_operator():
