@@ -18,6 +18,7 @@ from tests.lab.registering import (
     invocations,
     shell,
     unit_warnings,
+    wait_for_jobs,
 )
 from tests.lab.waiting import until
 from tests.manual.documents import MANUAL
@@ -150,6 +151,7 @@ def a_complete_state_restarts_no_unit(host):
 
 def a_lost_state_restarts_them(host):
     shell(host, LEAVE)
+    wait_for_jobs(host)
     assert instances(host) == AS_DESCRIBED | {"cache": ("maint", None)}
     shell(host, "discoctl maint off cache")
 
