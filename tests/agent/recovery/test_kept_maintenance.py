@@ -98,3 +98,18 @@ def test_restarts_of_the_agent_do_not_prolong_the_week(agent):
     agent.start()
 
     assert registered(agent) == "passing"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_clock_that_is_set_back_does_not_revive_an_ended_one(hosts, agent, restarts):
+    agent.ask("maint", id="one", on=True, for_ms=5_100)
+    agent.ask("deregister", id="one", own=True)
+    if restarts:
+        agent.stop()
+        agent.start()
+    hosts.wait(5.11)
+    agent.set_back_ms += DAY_MS
+    agent.kill()
+    agent.start()
+
+    assert registered(agent) == "passing"
