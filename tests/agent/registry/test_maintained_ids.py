@@ -172,7 +172,9 @@ async def test_a_process_that_sets_its_own_maintenance_speaks_only_for_itself(is
         assert not world.registry.local_state.maintained.by_user
 
 
-@pytest.mark.parametrize(("meta", "state"), [({}, "passing"), ({"via": "http/7"}, "maint")])
+@pytest.mark.parametrize(
+    ("meta", "state"), [({}, "passing"), ({"via": "vpn"}, "passing"), ({"via": "http/7"}, "maint")]
+)
 async def test_so_does_the_holder_of_a_lease_but_not_the_http_door(meta, state):
     with closing(World()) as world:
         world.ask("register", ME._replace(pid=os.getppid()), **SHOP, **LEASE, meta=meta)
