@@ -1,19 +1,46 @@
-"""The page that shows a cluster: one HTML file, served by the HTTP door or saved with its data.
+"""The page that shows a cluster: one document, served by the HTTP door or saved with its data.
 
-The content security policy allows the file's own style and script by their hashes, and nothing
-else: no markup in the name of a service could run or load anything.
+It is `page.html` with the style and the scripts in `dashboard`. The content security policy allows
+these by their hashes, and nothing else: no markup in a service's name could run or load anything.
 """
 
 import base64
 import hashlib
 import json
 import pkgutil
-import re
 from collections.abc import Mapping
 from functools import cache
 from typing import Any, NamedTuple
 
-_HTML = pkgutil.get_data("discoagent.doors", "page.html")  # it may be in a zip file
+SCRIPTS = (
+    "text.js",
+    "model.js",
+    "verdict.js",
+    "elements.js",
+    "filter.js",
+    "render.js",
+    "view-headline.js",
+    "view-services.js",
+    "view-nodes.js",
+    "view-feed.js",
+    "view-detail.js",
+    "view-strip.js",
+    "input.js",
+    "sources.js",
+    "main.js",
+)
+
+
+def _read(*names: str) -> str:
+    """Return the joined text of files, which may be in a zip file."""
+    files = (pkgutil.get_data("discoagent.doors", name) for name in names)
+    return "".join(it.decode() for it in files if it)
+
+
+# Read at the import, because an upgrade replaces the files under a running door.
+_HTML = _read("page.html")
+_STYLE = "\n" + _read("dashboard/style.css")
+_SCRIPT = "\n" + _read(*(f"dashboard/{name}" for name in SCRIPTS))
 _PLACE = "default-src 'none'"
 _DATA = '<script type="application/json" id="snapshot">'
 
@@ -43,16 +70,16 @@ def saved(data: Mapping[str, Any]) -> str:
 
 
 def _page(connect: str) -> HtmlPage:
-    assert _HTML is not None
-    text = _HTML.decode()
-    (style,), (script,) = (
-        re.findall(f"<{tag}>(.*?)</{tag}>", text, re.DOTALL) for tag in ("style", "script")
-    )
     policy = (
-        f"{_PLACE}; style-src '{_hash(style)}'; script-src '{_hash(script)}'; img-src data:; "
+        f"{_PLACE}; style-src '{_hash(_STYLE)}'; script-src '{_hash(_SCRIPT)}'; img-src data:; "
         f"connect-src {connect}; base-uri 'none'; form-action 'none'"
     )
-    return HtmlPage(text.replace(f'content="{_PLACE}"', f'content="{policy}"'), policy)
+    html = (
+        _HTML.replace(f'content="{_PLACE}"', f'content="{policy}"')
+        .replace("<style></style>", f"<style>{_STYLE}</style>")
+        .replace("<script></script>", f"<script>{_SCRIPT}</script>")
+    )
+    return HtmlPage(html, policy)
 
 
 def _hash(text: str) -> str:
