@@ -216,6 +216,13 @@ def completes(kind: str) -> Completer:
     return complete
 
 
+tag_option = click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    metavar="T",
+    help="Only instances with this tag; repeat it to require several.",
+)
 node_option = click.option(
     "--node", metavar="N", help="Only instances of this node.", shell_complete=completes("nodes")
 )

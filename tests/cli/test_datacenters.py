@@ -189,6 +189,7 @@ def test_the_library(sites, connect, require):  # noqa: F811 - the fixture
         assert (disco.resolve("web", failover=True).port, disco.remote) == (80, None)
         assert disco.resolve("db", tag="v2", failover=True).datacenter == "west"
         assert [it.port for it in disco.wait("db", dc="west")] == [5432]
+        assert disco.wait("db", tag="v1", gone=True, dc="west") == []
         assert 'datacenter="west"' in disco.metrics()
         with pytest.raises(NoInstance):
             disco.resolve("db", tag="v1", failover=True)

@@ -1,13 +1,15 @@
 """The choice of an instance: the order of preference, and an even spread."""
 
+import random
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from discoagent.client.answers import Listing
-from discoagent.client.choice import by_key, choose, in_order, resolvable
+from discoagent.client.choice import AwaitedInstances, by_key, choose, enough, in_order, resolvable
 from discoagent.model.instance import Body, Instance, InstanceState, Lifetime, Member, Owner
 from tests.client.specimens import row
 
@@ -166,3 +168,22 @@ def test_neither_state_nor_address_moves_a_key(state: InstanceState) -> None:
 def test_what_is_preferred_comes_before_the_key() -> None:
     """Node a has the label."""
     assert order(caches(1, 1, 1, 1), "user:7", ("x", "1")) == "2@a 1@a 1@b 2@b"
+
+
+@pytest.mark.parametrize("goal", [enough(1), enough(2), enough(1, gone=True)])
+def test_a_wait_agrees_with_a_count_of_all_instances(goal):
+    chance, present = random.Random(1), {}
+    awaited = AwaitedInstances(goal, ["x"], "a")
+    assert not awaited.is_met
+    awaited.synced = True
+    for _ in range(500):
+        key = chance.choice("123"), chance.choice("ab")
+        tags, state = chance.choice([(), ("x",), ("y", "x")]), chance.choice(STATES)
+        now = replace(WEB, id=key[0], node=key[1], tags=tags, state=state)
+        before = present.pop(key, None)
+        if before is None or chance.random() < 0.6:
+            present[key] = now
+        awaited.apply(SimpleNamespace(kind="updated", instance=present.get(key), before=before))
+
+        selected = [it for (_, node), it in sorted(present.items()) if node == "a" and it.tags]
+        assert (awaited.all(), awaited.is_met) == (selected, goal(selected))

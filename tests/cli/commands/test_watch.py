@@ -199,6 +199,21 @@ def test_wait_for_one_node(pair: Pair, disco: Disco, ask: Ask) -> None:
     assert ask("wait", "web", "--node", "", "--gone").code == 2
 
 
+def test_wait_for_tags(a: Agent, disco: Disco, ask: Ask) -> None:
+    """Only instances with all the tags count, for as long as they have them."""
+    disco.register("web", id="w1", tags=["blue", "v2"], static=True)
+    disco.register("web", id="w2", tags=["green"], static=True)
+    green = ("wait", "web", "--tag", "green", "--tag", "v2")
+
+    assert ask(*green, "--gone") == (0, "", "")
+    assert "web with the tags green, v2: no instances;" in ask(*green, "--timeout", "200ms").err
+    with started(*green, "-o", "name", "--socket", a.socket) as wait:
+        disco.update("w2", tag="v2")
+        assert wait.communicate(timeout=ANSWER_SECONDS)[0] == "web/w2@a\n"
+    assert [it.id for it in disco.wait("web", tag="blue")] == ["w1"]
+    assert ask("wait", "web", "--tag", "").code == 2
+
+
 def others_asked(disco: Disco, requests: int) -> None:
     """Wait until the agent got this number of requests from other clients."""
     deadline = time.monotonic() + ANSWER_SECONDS
