@@ -30,6 +30,7 @@ class PeerFacts(NamedTuple):
     - `router_answers`: our existing connection to its port has just had an answer.
     - `heartbeats_arrive`: over our existing connection to the next port, so its agent runs.
     - `refuses_us`: it has refused this node's name or key.
+    - `instances`: those that are listed. If the peer is down, they are kept.
     """
 
     node: str
@@ -50,6 +51,7 @@ class PeerFacts(NamedTuple):
     router_answers: bool = False
     heartbeats_arrive: bool = False
     refuses_us: bool = False
+    instances: int = 0
 
     @property
     def is_far(self) -> bool:

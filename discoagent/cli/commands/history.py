@@ -1,7 +1,7 @@
 """The commands that read the event log of this node's agent: `history at why`."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING
 
@@ -21,8 +21,8 @@ from discoagent.cli.commands.find import list_command
 from discoagent.cli.output import Printer
 from discoagent.cli.views import When, check_line, owner, plain, span
 from discoagent.errors import DiscoError, NoInstance
-from discoagent.model.instance import DRAINING, MAINT, Event, JsonView
-from discoagent.system.hints import as_argument
+from discoagent.model.instance import DRAINING, KEPT_REASON, MAINT, Event, Instance, JsonView
+from discoagent.system.hints import as_argument, kept_hint
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -184,10 +184,18 @@ def why(options: GlobalOptions, what: str) -> int:
             return _why_instance(printer, disco, what)
         printer.value(found, _summary(found, printer.when), found["state"])
         if printer.format in ("table", "wide"):
+            if found["state"] == "down":
+                _explain_kept(printer, disco.list(node=what))
             for change in found["changes"]:
                 _print_change(printer, change)
             _name_namesake(printer, disco, what)
     return 0
+
+
+def _explain_kept(printer: Printer, instances: Iterable[Instance]) -> None:
+    for it in instances:
+        if it.reason == KEPT_REASON:
+            printer.line(f"{it.name} is kept although its node is down: {kept_hint(it.node)}")
 
 
 def _name_namesake(printer: Printer, disco: "Disco", node: str) -> None:
@@ -233,7 +241,11 @@ def _why_instance(printer: Printer, disco: "Disco", name: str) -> int:
         printer.block(_because(events, printer.when, is_older=disco.missing is not None), state)
     printer.events(events)
     _name_others(printer, disco, name)
-    return finish(printer, disco)
+    code = finish(printer, disco)
+    if printer.format in ("table", "wide") and (about := events[-1].instance):
+        siblings = disco.list(about.service, node=about.node)  # an event lacks the node's state
+        _explain_kept(printer, (it for it in siblings if it.id == about.id))
+    return code
 
 
 def _because(events: Sequence[Event], when: When, *, is_older: bool) -> Iterator[tuple[str, str]]:
