@@ -160,16 +160,15 @@ class Keeper:
         interval = self._members.timing.heartbeat_interval
         horizon = now - interval * max(1, len(self._members.peers) / REPEATS_PER_INTERVAL)
         self._repeated_until = max(self._repeated_until, now - interval / 2)
-        due = (
-            it for it in self._ports if it.tried_at <= horizon and it.attempt not in self.pending
-        )
+        pending = self.pending
+        due = (it for it in self._ports if it.tried_at <= horizon and it.attempt not in pending)
         effects: list[Effect] = []
-        for port in heapq.nsmallest(ATTEMPTS_TOGETHER - len(self.pending), due, _TRIED_AT):
+        for port in heapq.nsmallest(ATTEMPTS_TOGETHER - len(pending), due, _TRIED_AT):
             if port.tried_at != NEVER:
                 if self._repeated_until >= now:
                     break
                 self._repeated_until += interval / REPEATS_PER_INTERVAL
-            port.tried_at = self.pending[port.attempt] = now
+            port.tried_at = pending[port.attempt] = now
             effects.append(port.attempt)
         return effects
 
