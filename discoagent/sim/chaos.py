@@ -156,7 +156,8 @@ class Chaos:
                 name = f"i{rng.randrange(INSTANCES)}"
                 world.register(node, rng.choice(SERVICES), name, kind=kind)
             elif what < 0.7:
-                world.update(node, key[1], key[2], kind=key[0])
+                usable = not (world.profile.serving and rng.random() < 0.2)
+                world.update(node, key[1], key[2], kind=key[0], usable=usable)
             else:
                 world.withdraw(node, key[1], key[2], kind=key[0], cause=rng.choice(ENDINGS))
 
@@ -179,7 +180,8 @@ class Chaos:
         names = sorted(world.hosts)
         if rng.random() < 0.5:
             some = set(rng.sample(names, rng.randint(1, len(names) - 1)))
-            world.partition(some, set(names) - some)
+            is_firewall = world.profile.serving and rng.random() < 0.8
+            world.partition(some, set(names) - some, agents_only=is_firewall)
         else:
             source, target = rng.sample(names, 2)
             world.cut(source, target)

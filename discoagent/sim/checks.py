@@ -12,12 +12,14 @@ from discoagent.core.entry import Entry, Key, Kind
 from discoagent.core.node import Node
 from discoagent.core.peer import PRESENT, Peer
 from discoagent.core.replica import Replica
+from discoagent.sim import kept
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import CheckFailed, ModelReplica, WatcherPosition, members_of, serial_of
 from discoagent.sim.reasons import (
     Step,
     additions_have_reasons,
     handovers_are_dated,
+    kept_instances_serve,
     no_reachable_peer_is_taken_down,
     one_of_two_clones_remains,
     removals_have_reasons,
@@ -282,6 +284,7 @@ def _real(step: Step, peer: Peer) -> ModelReplica:
 EACH_STEP: tuple[Callable[[Step], None], ...] = (
     events_change_something,
     removals_have_reasons,
+    kept_instances_serve,
     additions_have_reasons,
     verdicts_have_reasons,
     no_reachable_peer_is_taken_down,
@@ -386,7 +389,7 @@ def agreement(world: Cluster) -> str | None:
             true[host.node] = entries
     for host in running:
         assert host.replica is not None
-        wrong = _disagrees(host, host.replica, running) or _shows_wrong(host, true)
+        wrong = _disagrees(host, host.replica, running) or _shows_wrong(host, host.replica, true)
         if wrong is not None:
             return f"{host.replica.id}: {wrong}"
     return None
@@ -416,8 +419,12 @@ def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:
     return None
 
 
-def _shows_wrong(host: Host, true: dict[str, dict[Key, Entry]]) -> str | None:
-    shown = host.observer.shown
+def _shows_wrong(host: Host, replica: Replica, true: dict[str, dict[Key, Entry]]) -> str | None:
+    """Compare with the entries of running agents, and with the kept instances that still serve."""
+    shown, true = host.observer.shown, dict(true)
+    for node, it in kept.kept_instances(replica):
+        if kept.is_reachable(host, replica, node, it) and not kept.is_superseded(host, replica, it):
+            true[node] = {**true.get(node, {}), it.key: it}
     if shown == true:
         return None
     more = sorted(_beyond(shown, true))

@@ -24,6 +24,7 @@ from discoagent.core.effects import (
     Rest,
     Send,
     StateChanged,
+    TryPort,
 )
 from discoagent.core.entry import (
     RANDOM_BELOW,
@@ -31,6 +32,7 @@ from discoagent.core.entry import (
     CauseWord,
     Entry,
     Key,
+    Kind,
     MemberRecord,
     new_incarnation,
 )
@@ -41,6 +43,7 @@ from discoagent.core.replica import Replica
 from discoagent.core.timing import LONG_CONNECT_TIMEOUT
 from discoagent.sim.model import (
     MEMBER_KEY,
+    BodyReader,
     CheckFailed,
     Model,
     ModelEntry,
@@ -48,7 +51,9 @@ from discoagent.sim.model import (
     Observer,
     Snapshot,
     StoreCopy,
+    keeper_of,
     members_of,
+    port_of,
     settled_entry,
     versions,
 )
@@ -173,6 +178,11 @@ class Host(Station):
         self.endpoints = endpoints
         places.update(dict.fromkeys(endpoints, self.name))
 
+    def listens_on(self, port: int) -> bool:
+        """Return whether one of its services has this port."""
+        entries = (it.entry for it in self.services.values())
+        return any(it.kind is Kind.SERVICE and port_of(it) == port for it in entries)
+
     def store_copy(self) -> StoreCopy:
         """Return what the state directory holds now."""
         clock = 0 if self.life is None else self.life.clock
@@ -205,6 +215,8 @@ class Host(Station):
                 wall_us=world.wall_us(),
                 key=self.key,
             )
+        if world.profile.serving:
+            self.replica.keep_instances(BodyReader())
         if not world.profile.full_disks:
             self.stored = incarnation
         self.life = world.model.begin(self.replica.id, world.now, self.boot)
@@ -334,6 +346,9 @@ class Host(Station):
         self.left, self.unreachable = False, world.now
         for endpoint in to.links:
             self.links.connect(endpoint)
+        assert self.replica is not None
+        for attempt in keeper_of(self.replica).pending:
+            self._try_port(attempt)
         world.network.came(self.name)
         self._greet_seeds(self.life)
         self._tick(self.life)
@@ -595,6 +610,8 @@ class Host(Station):
                 self.links.hang_up(endpoint)
             case Dial(endpoint, timeout):
                 self._dial(endpoint, timeout)
+            case TryPort():
+                self._try_port(effect)
             case IncarnationTooLow(incarnation):
                 self.later(0.0, lambda: self._rise_above(incarnation))
             case Greeted(former=former) if self._store_ends is not None:
@@ -632,6 +649,16 @@ class Host(Station):
     def _dialled(self, endpoint: str, outcome: DialOutcome) -> None:
         assert self.replica is not None
         self._turn(f"dialled {endpoint}: {outcome.value}", self.replica.dialled, endpoint, outcome)
+
+    def _try_port(self, attempt: TryPort) -> None:
+        outcome, delay = self.world.network.try_port(self.name, attempt)
+
+        def report() -> None:
+            assert self.replica is not None
+            self.replica.port_tried(attempt, outcome, self.clock())
+            self.done(f"tried {attempt}: {outcome.value}", [])
+
+        self.later(delay, report)
 
     def _rise_above(self, incarnation: int) -> None:
         """Start an incarnation above the one that the cluster remembers: the clock was set back."""

@@ -4,18 +4,23 @@ It is independent of the core. The checks compare it with the replicas, and with
 everything that an agent showed.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
+from zlib import crc32
 
 from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Cause, Entry, Key, Kind, MemberRecord, ReplicaId
 from discoagent.core.former_peers import FormerPeers
+from discoagent.core.keeper import Keeper
 from discoagent.core.membership import Membership, member_entry
+from discoagent.core.peer import Peer
 from discoagent.core.replica import Replica
 
 CHECKPOINT = 64  # steps between two stored states of an incarnation
 ACTOR_BYTES = 1_500
+IN_MAINTENANCE = b" maint"  # the end of such a body
 MEMBER_KEY: Key = (Kind.MEMBER, "", "")
 
 
@@ -40,6 +45,24 @@ def serial_of(entry: Entry) -> int:
     """Return the number of the registration that an entry belongs to, which is in its body."""
     assert isinstance(entry.body, bytes)
     return int(entry.body.split(b" ", 1)[0])
+
+
+def port_of(instance: Entry) -> int:
+    """Return the port of an instance. Its successor with the same name and id has the same one."""
+    return crc32(f"{instance.name}/{instance.id}".encode())
+
+
+class BodyReader:
+    """The `InstanceReader` of a simulated agent. Each instance has the address of its host."""
+
+    def is_usable(self, instance: Entry) -> bool:
+        """Return whether an instance may get calls."""
+        assert isinstance(instance.body, bytes)
+        return not instance.body.endswith(IN_MAINTENANCE)
+
+    def ports(self, _endpoint: str, instances: Iterable[Entry]) -> list[tuple[Entry, int]]:
+        """Return the usable instances, each with its port."""
+        return [(it, port_of(it)) for it in instances if self.is_usable(it)]
 
 
 class Version(NamedTuple):
@@ -165,11 +188,12 @@ class Model:
         self.registrations.append(registration)
         return registration
 
-    def update(self, registration: ModelEntry) -> Entry:
+    def update(self, registration: ModelEntry, *, usable: bool = True) -> Entry:
         """Record a change of a registration, and return its new version."""
         registration.version += 1
         old = registration.entry
         body = b"%d %d" % (registration.serial, registration.version)
+        body += b"" if usable else IN_MAINTENANCE
         registration.entry = Entry(old.kind, old.name, old.id, old.owner, body)
         return registration.entry
 
@@ -228,6 +252,8 @@ class Observer:
     learned: dict[ReplicaId, float] = field(default_factory=dict)  # when it became known
     ghosts: dict[str, float] = field(default_factory=dict)  # by node: visible after its end since
     removing: set[str] = field(default_factory=set)  # nodes with leftovers after the last step
+    keeping: dict[str, Peer] = field(default_factory=dict)  # with kept instances at the last step
+    unjustified: dict[tuple[str, Key, str], float] = field(default_factory=dict)  # see `kept.py`
     tokens: dict[str, WatcherPosition] = field(default_factory=dict)
     events: list[EntryEvent] = field(default_factory=list)
 
@@ -257,3 +283,13 @@ def settled_entry(record: MemberRecord) -> Entry:
 def members_of(replica: Replica) -> Membership:
     """Return the membership of a replica, a private attribute. Checks need more than users."""
     return replica._members  # noqa: SLF001
+
+
+def keeper_of(replica: Replica) -> Keeper:
+    """Return the keeper of a replica."""
+    return replica._detector.keeper  # noqa: SLF001
+
+
+def clock_of(replica: Replica) -> float:
+    """Return the protocol's time, which stands still during a pause."""
+    return replica._clock.now  # noqa: SLF001

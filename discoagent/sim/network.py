@@ -19,12 +19,12 @@ from typing import NamedTuple
 
 import msgpack
 
-from discoagent.core.effects import Answer, Broadcast, DialOutcome, Send
+from discoagent.core.effects import Answer, Broadcast, DialOutcome, Send, TryPort
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import MESSAGE_BYTES_MAX
 from discoagent.core.messages import DeltaMessage, Envelope, Heartbeat, Message, SyncChunk
 from discoagent.core.replica import Replica
-from discoagent.core.timing import CONNECT_TIMEOUT, TICK
+from discoagent.core.timing import CONNECT_TIMEOUT, LONG_CONNECT_TIMEOUT, TICK
 from discoagent.sim.model import CheckFailed, ModelReplica
 from discoagent.sim.timeline import Timeline
 from discoagent.wire import codec
@@ -82,6 +82,8 @@ class Network:
         self.sent: dict[str, int] = {}  # messages by their kind
         self.places: dict[str, str] = {}  # the host behind each endpoint
         self.cuts: dict[tuple[str, str], float] = {}  # by (from, to): when it began
+        self._firewalls: set[tuple[str, str]] = set()  # the cuts that block only the agents' ports
+        self.failed_attempts: dict[tuple[str, str], float] = {}  # the last, by (from, endpoint)
         self._last: dict[tuple[str, str, Channel], float] = {}
         self._waiting: dict[tuple[str, str], list[bytes]] = {}
         self._clogged: dict[tuple[str, str], list[Callable[[], None]]] = {}
@@ -93,8 +95,9 @@ class Network:
 
     # ---- faults
 
-    def cut(self, source: str, target: str) -> None:
-        """Drop all messages from one host to another."""
+    def cut(self, source: str, target: str, *, agents_only: bool = False) -> None:
+        """Drop all packets from one host to another, or only those between their agents."""
+        (self._firewalls.add if agents_only else self._firewalls.discard)((source, target))
         self.cuts.setdefault((source, target), self.timeline.now)
 
     def clog(self, source: str, target: str) -> None:
@@ -173,6 +176,28 @@ class Network:
         if host.paused:
             return DialOutcome.MUTE, GREETING_TIMEOUT
         return DialOutcome.OPEN, round_trip
+
+    def accepts(self, source: str, endpoint: str, port: int) -> bool | None:
+        """Return whether a service's port at that host is open; None if no answer would come."""
+        host = self.host_at(endpoint)
+        if host is None or host.dark or port in host.silent_ports:
+            return None
+        ways = ((source, host.name), (host.name, source))
+        if any(way in self.cuts and way not in self._firewalls for way in ways):
+            return None
+        return host.listens_on(port)
+
+    def try_port(self, source: str, attempt: TryPort) -> tuple[DialOutcome, float]:
+        """Return the outcome of an attempt to connect to a service, and the seconds it takes."""
+        rng, accepts = self.timeline.random, self.accepts(source, attempt.endpoint, attempt.port)
+        is_lost = not self.calm and rng.random() < self.profile.loss
+        self.sent["TryPort"] = self.sent.get("TryPort", 0) + 1
+        if is_lost or not accepts:
+            self.failed_attempts[source, attempt.endpoint] = self.timeline.now
+        if is_lost or accepts is None:
+            return DialOutcome.SILENT, LONG_CONNECT_TIMEOUT
+        outcome = DialOutcome.OPEN if accepts else DialOutcome.REFUSED
+        return outcome, 2 * rng.uniform(*self.profile.latency)
 
     # ---- agents start and end
 
@@ -521,6 +546,7 @@ class Station(ABC):
         self.paused = False
         self.held_up = NEVER  # when it last had waited long for a processor
         self.dark = False  # the power is off, so even the kernel does not answer
+        self.silent_ports: set[int] = set()  # of services: they neither accept nor refuse
         self.links = Links(self, network)
         self.hearing = Hearing(network, name)
 
@@ -533,6 +559,10 @@ class Station(ABC):
     def misplaced(self) -> bool:
         """True if the agent advertises an address that this host has no longer."""
         return self.replica is not None and self.replica.endpoint not in self.endpoints
+
+    @abstractmethod
+    def listens_on(self, port: int) -> bool:
+        """Return whether one of its services has this port."""
 
     @abstractmethod
     def arriving(self, node: str) -> None:

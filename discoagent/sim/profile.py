@@ -17,6 +17,7 @@ PATIENT = Timing()
 BRISK = Timing(restart_grace=7.0, forget_after=25.0)
 GRACELESS = Timing(restart_grace=0.0, forget_after=30.0)
 NEARBY = (0.0005, 0.003)  # minimum and maximum latency in seconds
+SERVING = 300_000  # from this seed up to `FAR`, services run on while their agents are lost
 FAR = 400_000  # from this seed up to `BUSY`, links are far and narrow
 BUSY = 500_000  # from this seed up to `CROWDS`, all nodes keep changing their presence
 CROWDS = 1_000_000  # from this seed on, worlds have many nodes
@@ -117,6 +118,7 @@ class Profile:
     - `two_addresses`: the names of every second host have an address that never answers.
     - `starved`: a host pauses for about a second, again and again.
     - `charged`: work takes CPU time (`costs.py`), which hosts may share: `World.share`.
+    - `serving`: instances have ports and maintenance, and most splits cut only the agents off.
     - `skew`: the maximum drift of a host's clock, as a share.
     - `services`: the registrations of each node at the start.
     - `boot`: the time between two first starts is one of these.
@@ -170,6 +172,7 @@ class Profile:
     knobs: Knobs = Knobs()
     presence: float = 0.0
     bytes_per_second: float = 0.0
+    serving: bool = False
 
     @classmethod
     def asked(
@@ -229,6 +232,8 @@ class Profile:
             return cls.busy(seed)
         if seed >= FAR:
             return cls.far(seed)
+        if seed >= SERVING:
+            return cls.lost_agents(seed)
         rng = random.Random(f"profile {seed}")
 
         def rarely(*values: float) -> float:
@@ -277,6 +282,22 @@ class Profile:
             aliases=_rare("aliases", seed, 1) == 1,
             two_addresses=_rare("two addresses", seed, 1) == 1,
             keys=_rare("insecure", seed, 1) == 0,
+        )
+
+    @classmethod
+    def lost_agents(cls, seed: int) -> "Profile":
+        """Draw a random profile in which agents are away for long, and their services run on."""
+        rng, faults = random.Random(f"serving {seed}"), cls.swarm(seed - SERVING)
+        return replace(
+            faults,
+            serving=True,
+            latency=min(faults.latency, (0.04, 0.4)),  # the longest round trip that is supported
+            seconds=60.0,
+            services=rng.choice((1, 2)),
+            writes=rng.choice((0.1, 0.3, 2.0)),
+            cuts=rng.choice((0.0, 0.05, 0.1)),
+            crashes=rng.choice((0.05, 0.15)),
+            outage=rng.choice((12.0, 35.0, 60.0)),
         )
 
     @classmethod

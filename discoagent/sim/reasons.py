@@ -19,6 +19,7 @@ from discoagent.core.node import Node
 from discoagent.core.peer import Peer
 from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
+from discoagent.sim import kept
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import CheckFailed, Observer, members_of, serial_of
 
@@ -76,6 +77,16 @@ def removals_have_reasons(step: Step) -> None:
             assert effect.event.before is not None
             step.observer.buried.add(serial_of(effect.event.before))
     step.observer.removing = set(step.members.index.removing)
+    if step.world.profile.serving:
+        step.observer.keeping = {
+            name: it for name, it in step.members.down.items() if it.node.has_kept
+        }
+
+
+def kept_instances_serve(step: Step) -> None:
+    """An instance of a node that is down stays only while it serves, and has no successor."""
+    if step.world.profile.serving and (fault := kept.overdue(step.host, step.replica)):
+        raise step.fail(kept_instances_serve, fault)
 
 
 def _reason(step: Step, event: EntryEvent) -> str | None:
@@ -97,10 +108,12 @@ def _reason(step: Step, event: EntryEvent) -> str | None:
 
 
 def _is_down(step: Step, event: EntryEvent) -> bool:
-    """Return whether the node's state became DOWN in this step, or this is a later slice."""
+    """Return whether the node's state became DOWN in this step, or a leftover ends."""
     assert event.before is not None
     if event.before.kind is Kind.PRESENCE and event.node in step.observer.removing:
         return True
+    if event.node in step.observer.keeping:
+        return kept.may_end(step.host, step.replica, event)
     return any(it.after is NodeState.DOWN for it in _states(step, event.node))
 
 

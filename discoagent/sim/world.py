@@ -270,11 +270,20 @@ class World(Cluster):
         host.put(registration.entry, cause)
         return registration
 
-    def update(self, node: str, service: str, instance: str, *, kind: Kind = Kind.SERVICE) -> None:
-        """Update an entry."""
+    def update(
+        self,
+        node: str,
+        service: str,
+        instance: str,
+        *,
+        kind: Kind = Kind.SERVICE,
+        usable: bool = True,
+    ) -> None:
+        """Update an entry. An instance that is not `usable` is in maintenance."""
         host = self.hosts[node]
         registration = host.services[kind, service, instance]
-        host.put(self.model.update(registration), self.model.cause(CauseWord.UPDATED))
+        entry = self.model.update(registration, usable=usable)
+        host.put(entry, self.model.cause(CauseWord.UPDATED))
 
     def withdraw(
         self,
@@ -299,15 +308,16 @@ class World(Cluster):
 
     # ---- the network
 
-    def partition(self, *sides: set[str]) -> None:
-        """Split the hosts: no message passes between two sides."""
-        self.say("", f"split {[sorted(side) for side in sides]}")
+    def partition(self, *sides: set[str], agents_only: bool = False) -> None:
+        """Split the hosts: no packet passes between two sides, or none between their agents."""
+        what = "the agents " if agents_only else ""
+        self.say("", f"split {what}{[sorted(side) for side in sides]}")
         for side in sides:
             for other in sides:
                 if other is not side:
                     for source in sorted(side):
                         for target in sorted(other):
-                            self.network.cut(source, target)
+                            self.network.cut(source, target, agents_only=agents_only)
 
     def cut(self, source: str, target: str) -> None:
         """Drop all messages in one direction."""

@@ -168,7 +168,9 @@ def slices_are_their_owners_history(agent: Agent, watch: Watch, site: Site) -> N
             true = {}
         elif it.position[0]:
             state = _state_at(site.model, node, it.position)
-            true = {e.id: e for e in state if (e.kind, e.name) == (watch.key.kind, name)}
+            is_partial = site.profile.serving and it.state is State.DOUBTFUL  # if it is kept
+            same = (e for e in state if (e.kind, e.name) == (watch.key.kind, name))
+            true = {e.id: e for e in same if e.id in it.entries or not is_partial}
         else:
             true = {e.id: e for e in it.entries.values() if _is_of(site.model, e)}
         if it.entries != true:
