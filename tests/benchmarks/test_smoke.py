@@ -27,6 +27,7 @@ from tests.benchmarks import (
     flood,
     large_services,
     lifetimes,
+    lost_agents,
     memory,
     mesh,
     old_log,
@@ -253,6 +254,20 @@ def test_the_benchmark_of_a_mesh(capsys: pytest.CaptureFixture[str]) -> None:
     for figure in ("[timing] x 1", "all 4 agree", "descriptors", "0 in 3 watches", "3 removals"):
         assert figure in printed
     assert "MISSED" not in printed
+
+
+@pytest.mark.soak
+def test_the_benchmark_of_lost_agents(capsys):
+    """It waits for `restart_grace`, twice."""
+    lost_agents.main(peers=2, seconds=6.0, grace="4.5s")
+
+    printed = capsys.readouterr().out
+    if "a right to unshare" in printed:
+        pytest.skip("needs a network namespace")
+    assert next(it for it in printed.splitlines() if "that stay" in it).split()[-3:-1] == [
+        "20.0",
+        "0.0",
+    ]
 
 
 @pytest.mark.soak

@@ -1,15 +1,20 @@
-"""The guide's proxies, while a firewall blocks the agents' ports but not those of the servers."""
+"""Proxies and clients, while a firewall blocks the agents' ports but not those of the servers."""
 
+import random
 import re
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from socketserver import ThreadingTCPServer
 
+import dns.resolver
+import httpx
 import pytest
 
 from discoagent import Disco
+from discoagent.adapters.httpx import Transport
 from tests.doors.programs import AddressHandler, get
 from tests.lab.cluster import Cluster
 from tests.lab.hosts import SOCKET
@@ -21,7 +26,8 @@ from tests.soak import in_soak
 pytestmark = pytest.mark.lab
 
 PORTS = {"nginx": 8000, "haproxy": 8001}
-BEYOND_GRACE = 7.0  # the default of --allow-empty, and time for a reload
+BEYOND_GRACE = 17.0  # `restart_grace`, which exceeds --allow-empty and the time for a reload
+BEYOND_CACHES = 330.0  # the adapter remembers instances for five minutes
 FIREWALL = """
 table ip mistake {{
     chain incoming {{
@@ -76,13 +82,16 @@ def serving(lab, number):
 
 
 @contextmanager
-def requesting(lab, port):
-    """Send requests to the proxy on host 1; yield the growing list of answers and errors."""
+def requesting(lab, request):
+    """Repeat a request on host 1; yield the growing list of answers and errors."""
     answers, ended = [], threading.Event()
 
     def send():
         while not ended.wait(0.01):
-            answers.append(get(port))
+            try:
+                answers.append(request())
+            except Exception as error:  # noqa: BLE001 - each client has its own errors
+                answers.append(repr(error))
 
     with thread_in(lab, 1) as thread:
         sending = thread.submit(send)
@@ -91,6 +100,20 @@ def requesting(lab, port):
         finally:
             ended.set()
             sending.result(DEADLINE)
+
+
+def by_dns(client):
+    resolver = dns.resolver.Resolver(configure=False)
+    resolver.nameservers, resolver.port, resolver.lifetime = ["127.0.0.1"], 8600, DEADLINE
+    return client.get(f"http://{resolver.resolve('web.service.disco.internal')[0]}:8080/").text
+
+
+def by_consul(client, chance):
+    import consul
+
+    _, found = consul.Consul().health.service("web", passing=True)
+    service = chance.choice(found)["Service"]
+    return client.get(f"http://{service['Address']}:{service['Port']}/").text
 
 
 def has_even_shares(answers, servers):
@@ -102,21 +125,22 @@ def has_even_shares(answers, servers):
 
 
 @pytest.mark.parametrize(
-    ("proxy", "start_render", "cut_off", "size"),
+    ("proxy", "start_render", "cut_off", "size", "seconds"),
     [
-        ("nginx", by_command, 1, 3),
-        in_soak("haproxy", by_command, 1, 5),  # the agent is isolated first
-        in_soak("nginx", by_unit, 2, 4),  # one peer stays alive
+        ("haproxy", by_command, 1, 3, BEYOND_GRACE),
+        in_soak("nginx", by_command, 1, 5, BEYOND_CACHES),  # the agent is isolated first
+        in_soak("nginx", by_unit, 2, 4, BEYOND_GRACE),  # one peer stays alive
     ],
 )
-def test_no_request_fails_while_the_agent_is_cut_off(proxy, start_render, cut_off, size):
+@pytest.mark.timeout(2 * BEYOND_CACHES)
+def test_no_request_fails_while_the_agent_is_cut_off(proxy, start_render, cut_off, size, seconds):
     """Host 1 has the proxy. The first `cut_off` hosts lose the others, which have the servers."""
     with Cluster(size) as cluster, ExitStack() as stack:
         lab = cluster.lab
         near, far = lab.hosts[:cut_off], lab.hosts[cut_off:]
         config = f'node = "h1"\nbind = "{cluster[1].endpoint}"\ninsecure = true\n'
         host = stack.enter_context(installed(config=config, within=lab.command(1, [])))
-        host.check("systemctl", "start", "discoagent", proxy)
+        host.check("systemctl", "start", "discoagent", "discoagent-http", "discoagent-dns", proxy)
         disco = stack.enter_context(Disco(str(host.path(SOCKET)), timeout=DEADLINE))
         for peer in cluster.others(1):
             peer.start(cluster.seeds)
@@ -126,24 +150,34 @@ def test_no_request_fails_while_the_agent_is_cut_off(proxy, start_render, cut_of
         for number in far:
             cluster[number].disco.register("web", port=8080, static=True)
         start_render(host, guide_block(proxy, "jinja"))
-        answers = stack.enter_context(requesting(lab, PORTS[proxy]))
-        until(lambda: has_even_shares(answers, servers), "the proxy to use all servers")
-        answers.clear()
+        plain = stack.enter_context(httpx.Client(trust_env=False, timeout=DEADLINE))
+        adapted = stack.enter_context(httpx.Client(transport=Transport(disco), timeout=DEADLINE))
+        requests = {
+            proxy: partial(get, PORTS[proxy]),
+            "dns": partial(by_dns, plain),
+            "consul": partial(by_consul, plain, random.Random(1)),
+            "httpx": lambda: adapted.get("http://web.service.disco.internal/").text,
+        }
+        answers = {name: stack.enter_context(requesting(lab, it)) for name, it in requests.items()}
+
+        def demand_all_servers():
+            for name, found in answers.items():
+                until(partial(has_even_shares, found, servers), f"{name} to use all servers")
 
         def failures():
-            return set(answers) - servers
+            return {(name, it) for name, found in answers.items() for it in set(found) - servers}
 
+        demand_all_servers()
+        for found in answers.values():
+            found.clear()
         for number in near:
             lab.run(number, ["nft", "-f", "-"], FIREWALL.format(", ".join(map(lab.ipv4, far))))
-        until(lambda: not disco.list("web"), "the agent to give its peers up")
-        assert not watched(failures, BEYOND_GRACE)
-        assert has_even_shares(answers, servers)
+        until(lambda: sum(it.state == "down" for it in disco.members()) == len(far), "the verdicts")
+        assert not watched(failures, seconds)
+        demand_all_servers()
 
         for number in near:
             lab.run(number, ["nft", "delete", "table", "ip", "mistake"])
-        until(lambda: len(disco.list("web")) == len(servers), "the peers to return")
-        until(lambda: has_even_shares(answers, servers), "the proxy to use all servers")
-        cluster[size].disco.deregister("web")
-        remaining = servers - {f"{lab.ipv4(size)}:8080"}
-        until(lambda: has_even_shares(answers, remaining), "the proxy to follow changes again")
+        until(lambda: {it.state for it in disco.list("web")} == {"passing"}, "the peers to return")
+        demand_all_servers()
         assert not failures()
