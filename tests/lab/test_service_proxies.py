@@ -124,6 +124,11 @@ def has_even_shares(answers, servers):
     return shares.keys() == servers and min(shares.values()) >= 10
 
 
+def demand_all_servers(answers, servers):
+    for name, found in answers.items():
+        until(partial(has_even_shares, found, servers), f"{name} to use all servers")
+
+
 @pytest.mark.parametrize(
     ("proxy", "start_render", "cut_off", "size", "seconds"),
     [
@@ -160,24 +165,20 @@ def test_no_request_fails_while_the_agent_is_cut_off(proxy, start_render, cut_of
         }
         answers = {name: stack.enter_context(requesting(lab, it)) for name, it in requests.items()}
 
-        def demand_all_servers():
-            for name, found in answers.items():
-                until(partial(has_even_shares, found, servers), f"{name} to use all servers")
-
         def failures():
             return {(name, it) for name, found in answers.items() for it in set(found) - servers}
 
-        demand_all_servers()
+        demand_all_servers(answers, servers)
         for found in answers.values():
             found.clear()
         for number in near:
             lab.run(number, ["nft", "-f", "-"], FIREWALL.format(", ".join(map(lab.ipv4, far))))
         until(lambda: sum(it.state == "down" for it in disco.members()) == len(far), "the verdicts")
         assert not watched(failures, seconds)
-        demand_all_servers()
+        demand_all_servers(answers, servers)
 
         for number in near:
             lab.run(number, ["nft", "delete", "table", "ip", "mistake"])
         until(lambda: {it.state for it in disco.list("web")} == {"passing"}, "the peers to return")
-        demand_all_servers()
+        demand_all_servers(answers, servers)
         assert not failures()
