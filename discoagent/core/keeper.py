@@ -2,7 +2,8 @@
 
 A firewall rule or a bad rollout can silence agents and leave their services reachable. Such a node
 goes down as any other. But its instances stay while their ports accept connections, and their
-service has no usable instance on an alive node: that one might be their successor.
+service has no usable instance on an alive node: that one might be their successor. Their
+own agent cannot apply a traffic rule, so a pause ends them.
 """
 
 import heapq
@@ -35,6 +36,9 @@ class InstanceReader(Protocol):
 
     def is_usable(self, instance: Entry) -> bool:
         """Return whether an instance may get calls."""
+
+    def is_paused(self, node: str, instance: Entry) -> bool:
+        """Return whether a traffic rule pauses an instance, whatever its own node has shown."""
 
     def ports(self, endpoint: str, instances: Iterable[Entry]) -> Iterable[tuple[Entry, int]]:
         """Return the usable instances at the address of this endpoint, each with its port."""
@@ -76,10 +80,17 @@ class Keeper:
 
     def kept(self, node: Node) -> Kept:
         """Return the instances that stay if this node goes down, or its handover expires."""
-        if node.name not in self._candidates:
+        if self.reader is None or node.name not in self._candidates:
             return {}
         host, instances = self._candidates[node.name]
-        return {entry.key: entry for entry, port in instances if host.serves(port)}
+        serving = (entry for entry, port in instances if host.serves(port))
+        return {it.key: it for it in serving if not self.reader.is_paused(node.name, it)}
+
+    def remove_paused(self) -> list[Effect]:
+        """Remove the kept instances that a new pause selects, without waiting for a review."""
+        members = self._members
+        down = [it for it in members.down.values() if it.node.has_kept]
+        return [effect for it in down for effect in members.keep(it, self.kept(it.node))]
 
     def tick(self, doubtful: list[Peer], now: float) -> list[Effect]:
         """Remove the instances that no longer stay, and try the ports that are due."""

@@ -55,7 +55,7 @@ _FIELDS: Mapping[str, tuple[str, Read]] = {
     "tagged_addresses": (MAP, lambda it: it.tagged_addresses),
     **{
         f"{name}.{key}": (TEXT, _of_maint(name, key))
-        for name in ("maint", "own_maint", "node_maint")
+        for name in ("maint", "own_maint", "node_maint", "paused")
         for key in ("reason", "until")
     },
 }

@@ -60,6 +60,10 @@ class BodyReader:
         assert isinstance(instance.body, bytes)
         return not instance.body.endswith(IN_MAINTENANCE)
 
+    def is_paused(self, _node: str, _instance: Entry) -> bool:
+        """Return whether a traffic rule pauses an instance: worlds that keep any have no rules."""
+        return False
+
     def ports(self, _endpoint: str, instances: Iterable[Entry]) -> list[tuple[Entry, int]]:
         """Return the usable instances, each with its port."""
         return [(it, port_of(it)) for it in instances if self.is_usable(it)]

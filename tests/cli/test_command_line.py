@@ -18,7 +18,7 @@ from discoagent.cli.command import EXITS
 from tests.cli.ctl import ARGV, Ask, command, ctl, environment
 
 PROMISED = {
-    *("broadcast", "check", "datacenters", "listen"),
+    *("broadcast", "check", "datacenters", "listen", "traffic"),
     *("list", "services", "get", "resolve", "register", "run", "update", "deregister", "ttl"),
     *("renew", "maint", "drain", "presence", "track", "retrack", "untrack", "watch", "wait"),
     *("members", "join", "leave", "forget", "status", "ping", "converged", "why", "history", "at"),

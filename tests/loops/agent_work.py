@@ -30,6 +30,8 @@ REQUESTS = [
     ("ttl", {"id": "w1", "word": "pass"}),
     ("get", {"id": "w1"}),
     ("list", {"filter": 'service == "web" and port > 1'}),
+    ("change-traffic", {"action": "weight", "service": "web", "weight": 2, "for_ms": 60_000}),
+    ("traffic", {}),
     ("checks", {}),
     ("remove-check", {"id": "w1", "check": "own"}),
     ("maint", {"on": True, "for_ms": 60_000}),

@@ -195,7 +195,7 @@ def test_every_json_field_can_be_asked() -> None:
             for name in (names(each, f"{key}.") if key in nested else {prefix + key})
         }
 
-    maints = ("maint", "own_maint", "node_maint")
+    maints = ("maint", "own_maint", "node_maint", "paused")
     nested = ("lifetime", "owner", "weights", *maints)
     lease = Lifetime("lease", ttl_ms=1_000).to_json()
     maint: Json = {"reason": "disk", "until": None}

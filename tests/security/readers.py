@@ -205,6 +205,8 @@ OPERATIONS = {
     "door-troubles": [{"door": "dns", "troubles": []}],
     "forget": [{"node": "a"}],
     "change-keys": [{"action": "use", "key": "0" * 16}],
+    "traffic": [{}],
+    "change-traffic": [{"action": "resume", "service": "web"}],
     "join": [{"addresses": ["127.0.0.1:1"]}],
 }
 _LAST_OF_STREAM = {"watch": b"synced", "listen": b"s3cret", "multiplex": b"", "monitor": b""}
@@ -246,6 +248,7 @@ READING_COMMANDS = {
     "sd": ["prometheus"],
     "reload": ["--dry-run"],
     "keys": ["status"],
+    "traffic": ["list"],
     "render": ["template out --once"],
 }
 # These change something, or need no agent. `OPERATIONS` has their requests.

@@ -10,6 +10,7 @@ from discoagent.agent.events.watches import Watches
 from discoagent.agent.registry.local_registry import LocalRegistry
 from discoagent.agent.stored.persistence import Persistence
 from discoagent.agent.stored.rows import clock_of
+from discoagent.agent.stored.traffic import has_unapplied_rules
 from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.core.effects import EntryEvent
 from discoagent.store.rows import StoredEntry, StoredIncarnation
@@ -36,7 +37,8 @@ class EventStream:
             loop=loop,
             wall_ms=wall_ms,
         )
-        continues = continued(former, self._me, clock_of(former.entries))
+        clock = None if has_unapplied_rules(former.entries) else clock_of(former.entries)
+        continues = continued(former, self._me, clock)
         self._event_log = EventLog(replica, wall_ms, continues)
         self._log_store = LogStore(
             life=self._life,

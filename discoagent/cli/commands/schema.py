@@ -73,6 +73,8 @@ OUTPUTS = (
     JsonOutput("forget", "forgotten"),
     JsonOutput("ping", "ping"),
     JsonOutput("converged", "converged"),
+    JsonOutput("traffic list", "traffic"),
+    JsonOutput("traffic pause|resume|weight|unweight", "traffic-change"),
     JsonOutput("why NODE", "why"),
     JsonOutput("why ID", "recorded", ARRAY),
     JsonOutput("history", "recorded", ARRAY),

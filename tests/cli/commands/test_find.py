@@ -173,6 +173,7 @@ def test_an_instance_has_every_field(at_a: Agent, ask: Ask) -> None:
         "maint": None,
         "own_maint": None,
         "node_maint": None,
+        "paused": None,
         "node_checks": [],
         "reason": None,
         "display_name": None,
