@@ -10,7 +10,7 @@ import heapq
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import cache
-from itertools import chain, islice, zip_longest
+from itertools import chain, islice
 from math import inf
 from operator import attrgetter
 from typing import Protocol
@@ -21,14 +21,16 @@ from discoagent.core.index import Kept
 from discoagent.core.membership import Membership
 from discoagent.core.node import Node
 from discoagent.core.peer import NEVER, PRESENT, Peer
+from discoagent.core.timing import CALM_TICK
 from discoagent.core.verdict import down_at
 
-INSTANCES_MAX = 20_000  # of all lost peers; each peer has an equal share
-REVIEWED_PER_SECOND = 10_000  # instances; with more of them, reviews are further apart
+INSTANCES_MAX = 20_000  # of all lost peers; if they have more, each gets an equal share
+NODE_INSTANCES_MAX = 4_000  # they are reviewed in one step
+REVIEWED_PER_SECOND = 4_000  # instances; beyond that, the peers take turns
 ATTEMPTS_TOGETHER = 128  # each takes a descriptor
 REPEATS_PER_INTERVAL = 100  # of this agent to all ports, and of all agents to one port
 SECOND_OPINIONS = 8  # other ports of a host that are tried when one falls silent
-_TRIED_AT = attrgetter("tried_at")
+_URGENCY, _REVIEWED_AT = attrgetter("tried_at", "turn"), attrgetter("reviewed_at")
 
 
 class InstanceReader(Protocol):
@@ -49,6 +51,7 @@ class _Port:
     """What the attempts to connect to one port have shown."""
 
     attempt: TryPort
+    turn: int  # its rank on its host: each host gets an answer before any gets a second one
     accepts: bool | None = None  # None before the first outcome
     tried_at: float = NEVER  # NEVER: it is due, whatever the pace
     failing_since: float = inf
@@ -56,10 +59,23 @@ class _Port:
 
 @dataclass(slots=True)
 class _Host:
-    """The host of a lost peer."""
+    """The host of a lost peer. `instances` stay if their ports accept."""
 
+    peer: Peer
+    endpoint: str
+    instances: list[tuple[Entry, int]] = field(default_factory=list)
+    reviewed_at: float = NEVER
     ports: dict[int, _Port] = field(default_factory=dict)
     served_at: float = NEVER  # the start of the last accepted attempt; NEVER once it has failed
+
+    def set_instances(self, instances: list[tuple[Entry, int]], now: float) -> None:
+        """Replace the instances, and remember only their ports."""
+        known, name = self.ports, self.peer.node.name
+        self.instances, self.reviewed_at = instances, now
+        self.ports = {
+            port: known.get(port) or _Port(TryPort(name, self.endpoint, port), turn)
+            for turn, (_, port) in enumerate(instances)
+        }
 
     def serves(self, port: int) -> bool:
         """Return whether a port counts as open. Until its first turn, it does if another one is."""
@@ -73,77 +89,75 @@ class Keeper:
         self.reader: InstanceReader | None = None
         self.pending: dict[TryPort, float] = {}  # attempts in flight, and when each began
         self._members = members
-        self._candidates: dict[str, tuple[_Host, list[tuple[Entry, int]]]] = {}  # by node
-        self._hosts: dict[str, _Host] = {}  # by endpoint; a renamed host has several nodes
-        self._ports: list[_Port] = []
-        self._review_at = self._repeated_until = NEVER
+        self._hosts: dict[str, _Host] = {}  # by node
+        self._reviewed_until = self._repeated_until = NEVER
 
     def kept(self, node: Node) -> Kept:
         """Return the instances that stay if this node goes down, or its handover expires."""
-        if self.reader is None or node.name not in self._candidates:
+        if self.reader is None or (host := self._hosts.get(node.name)) is None:
             return {}
-        host, instances = self._candidates[node.name]
-        serving = (entry for entry, port in instances if host.serves(port))
+        serving = (entry for entry, port in host.instances if host.serves(port))
         return {it.key: it for it in serving if not self.reader.is_paused(node.name, it)}
 
     def remove_paused(self) -> list[Effect]:
         """Remove the kept instances that a new pause selects, without waiting for a review."""
-        members = self._members
-        down = [it for it in members.down.values() if it.node.has_kept]
-        return [effect for it in down for effect in members.keep(it, self.kept(it.node))]
+        return self._remove_ended(it.peer for it in self._hosts.values())
 
     def tick(self, doubtful: list[Peer], now: float) -> list[Effect]:
         """Remove the instances that no longer stay, and try the ports that are due."""
-        if self.reader is None or not (doubtful or self._candidates or self._members.handovers):
+        if self.reader is None or not (doubtful or self._hosts or self._members.handovers):
             return []
-        effects = self._review(self.reader, doubtful, now) if now >= self._review_at else []
-        return effects + self._begin_attempts(now) if self._ports else effects
+        changed = self._update_hosts(doubtful, now) + self._review_in_turn(self.reader, now)
+        return self._remove_ended(changed) + self._begin_attempts(now)
+
+    def _remove_ended(self, peers: Iterable[Peer]) -> list[Effect]:
+        down = (it for it in peers if it.node.has_kept)
+        return [effect for it in down for effect in self._members.keep(it, self.kept(it.node))]
 
     # ---- the instances
 
-    def _review(self, reader: InstanceReader, doubtful: list[Peer], now: float) -> list[Effect]:
-        members = self._members
-        peers = {it.node.name: it for it in doubtful if self._is_lost(it, now)}
-        for name in members.handovers.keys() & members.peers.keys():
-            if self._has_stalled(members.peers[name].node, now):
-                peers[name] = members.peers[name]
-        self._find_candidates(reader, [peers[it] for it in sorted(peers)], now)
-        down = (it for it in peers.values() if it.state is NodeState.DOWN)
-        return [effect for it in down for effect in members.keep(it, self.kept(it.node))]
+    def _update_hosts(self, doubtful: list[Peer], now: float) -> list[Peer]:
+        """Follow the peers that are lost now; return those whose ports would prove nothing."""
+        members, before = self._members, self._hosts
+        silent = [it for it in doubtful if it.state in (NodeState.SUSPECT, NodeState.RESTARTING)]
+        soon = now + self._lead(silent)
+        lost = [it for it in silent if down_at(it, members.timing) <= soon]
+        lost += (it for it in doubtful if it.node.has_kept)
+        in_handover = filter(None, map(members.peers.get, members.handovers))
+        lost += (it for it in in_handover if _has_stalled(it.node, soon))
+        self._hosts = {}
+        for peer in filter(self._has_telling_ports, lost):
+            host = before.get(peer.node.name)
+            if host is None or host.peer is not peer or host.endpoint != peer.endpoint:
+                host = _Host(peer, peer.endpoint)
+            self._hosts[peer.node.name] = host
+        return [it for it in lost if it.node.name not in self._hosts]
 
-    def _is_lost(self, peer: Peer, now: float) -> bool:
-        """Return whether a peer is down with kept instances, or will be down soon."""
-        if peer.state not in PRESENT:
-            return peer.node.has_kept
-        timing = self._members.timing
-        is_silent = peer.state is not NodeState.ALIVE
-        return is_silent and down_at(peer, timing) <= now + timing.suspect_after
+    def _lead(self, silent: list[Peer]) -> float:
+        """Return how long before a verdict the work begins, so that each peer has had its turn."""
+        instances = min(sum(it.node.count(Kind.SERVICE) for it in silent), INSTANCES_MAX)
+        work = instances / REVIEWED_PER_SECOND + len(silent) / ATTEMPTS_TOGETHER * CALM_TICK
+        return self._members.timing.suspect_after + work
 
-    def _has_stalled(self, node: Node, now: float) -> bool:
-        """Return whether a handover expires soon: each new agent may crash before its sync."""
-        return node.held is not None and node.held_until <= now + self._members.timing.suspect_after
-
-    def _find_candidates(self, reader: InstanceReader, lost: list[Peer], now: float) -> None:
-        """Collect the instances that stay if their ports accept, and those ports."""
-        lost = list(filter(self._has_telling_ports, lost))
+    def _review_in_turn(self, reader: InstanceReader, now: float) -> list[Peer]:
+        """Find the instances that may stay, of the peers whose turn it is; return those peers."""
+        if not self._hosts:
+            return []
         is_served = cache(lambda service: any(map(reader.is_usable, self._living(service))))
-        before, self._hosts, self._candidates = self._hosts, {}, {}
-        reviewed = 0
-        for peer in lost:
-            endpoint = peer.endpoint
-            instances = list(islice(_unchanged_instances(peer.node), INSTANCES_MAX // len(lost)))
-            reviewed += len(instances)
-            found = list(reader.ports(endpoint, (it for it in instances if not is_served(it.name))))
-            if found:
-                known = before.get(endpoint) or _Host()
-                host = self._hosts.setdefault(endpoint, _Host({}, known.served_at))
-                for _, port in found:
-                    host.ports[port] = known.ports.get(port) or _Port(TryPort(endpoint, port))
-                self._candidates[peer.node.name] = host, found
-        # The hosts take turns, so that each has an answer before its node is down.
-        turns = zip_longest(*(it.ports.values() for it in self._hosts.values()))
-        self._ports = list(filter(None, chain.from_iterable(turns)))
-        self._review_at = now + reviewed / REVIEWED_PER_SECOND
+        share = NODE_INSTANCES_MAX
+        if sum(it.peer.node.count(Kind.SERVICE) for it in self._hosts.values()) > INSTANCES_MAX:
+            share = min(share, INSTANCES_MAX // len(self._hosts))
+        self._reviewed_until = max(self._reviewed_until, now - CALM_TICK)
+        reviewed = []
+        for host in sorted(self._hosts.values(), key=_REVIEWED_AT):
+            if self._reviewed_until >= now:
+                break
+            instances = list(islice(_unchanged_instances(host.peer.node), share))
+            unserved = (it for it in instances if not is_served(it.name))
+            host.set_instances(list(reader.ports(host.endpoint, unserved)), now)
+            self._reviewed_until += len(instances) / REVIEWED_PER_SECOND
+            reviewed.append(host.peer)
+        return reviewed
 
     def _has_telling_ports(self, peer: Peer) -> bool:
         """Return false if the address may be another host's, or if the host may be frozen.
@@ -171,24 +185,26 @@ class Keeper:
         interval = self._members.timing.heartbeat_interval
         horizon = now - interval * max(1, len(self._members.peers) / REPEATS_PER_INTERVAL)
         self._repeated_until = max(self._repeated_until, now - interval / 2)
-        pending = self.pending
-        due = (it for it in self._ports if it.tried_at <= horizon and it.attempt not in pending)
+        ports = chain.from_iterable(it.ports.values() for it in self._hosts.values())
+        due = [it for it in ports if it.tried_at <= horizon]
+        first = heapq.nsmallest(ATTEMPTS_TOGETHER, due, _URGENCY)
+        idle = [it for it in first if it.attempt not in self.pending]
         effects: list[Effect] = []
-        for port in heapq.nsmallest(ATTEMPTS_TOGETHER - len(pending), due, _TRIED_AT):
+        for port in idle[: ATTEMPTS_TOGETHER - len(self.pending)]:
             if port.tried_at != NEVER:
                 if self._repeated_until >= now:
                     break
                 self._repeated_until += interval / REPEATS_PER_INTERVAL
-            port.tried_at = pending[port.attempt] = now
+            port.tried_at = self.pending[port.attempt] = now
             effects.append(port.attempt)
         return effects
 
     def on_outcome(self, attempt: TryPort, outcome: DialOutcome | None, now: float) -> None:
         """Record an outcome. A refusal counts at once, and silence after `down_after`."""
         began_at = self.pending.pop(attempt)
-        host = self._hosts.get(attempt.endpoint)
+        host = self._hosts.get(attempt.node)
         port = host.ports.get(attempt.port) if host else None
-        if host is None or port is None:
+        if host is None or port is None or port.attempt != attempt:
             return
         if outcome is DialOutcome.OPEN:
             port.accepts, port.failing_since = True, inf
@@ -210,6 +226,11 @@ class Keeper:
         others = (it for it in host.ports.values() if it.accepts and is_host_silent)
         for it in (port, *islice(others, SECOND_OPINIONS)):
             it.tried_at = NEVER
+
+
+def _has_stalled(node: Node, soon: float) -> bool:
+    """Return whether a handover expires soon: each new agent may crash before its sync."""
+    return node.held is not None and node.held_until <= soon
 
 
 def _unchanged_instances(node: Node) -> Iterator[Entry]:

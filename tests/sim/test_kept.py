@@ -299,6 +299,29 @@ def test_dead_hosts_with_many_ports_leave_a_turn_to_one_that_serves(monkeypatch)
     assert world.shown("a") == ["db/1@c", "web/1@c", "www/1@c"]
 
 
+def test_each_of_many_lost_agents_has_its_turn_in_time(monkeypatch):
+    monkeypatch.setattr(keeper, "REVIEWED_PER_SECOND", 1)
+    world = cluster("abcde", *(f"{service}/1@{it}" for service in ("db", "web") for it in "bcde"))
+
+    for name in "bcde":
+        world.crash(name)
+    world.run(BEYOND_GRACE)
+
+    assert world.events("a") == []
+
+
+@pytest.mark.parametrize(("most", "staying"), [(4, 4), (3, 2)])
+def test_too_many_instances_are_shared_among_the_nodes(monkeypatch, most, staying):
+    monkeypatch.setattr(keeper, "INSTANCES_MAX", most)
+    world = cluster("abc", "db/1@b", "web/1@b", "www/1@b", "api/1@c")
+
+    firewall(world, "a")
+    world.run(BEYOND_GRACE)
+
+    assert len(world.shown("a")) == staying
+    assert "api/1@c" in world.shown("a")
+
+
 def test_a_kept_host_reboots_without_its_services():
     world = kept("db/1@b")
 

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from discoagent.core import keeper
 from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.keeper import Keeper, _Host
 from discoagent.core.node import Node
@@ -56,12 +57,12 @@ def any_endpoint_is_tried(patch):
 
 @mutants.caught_by(stories.test_neither_a_healthy_cluster_nor_a_restart_causes_an_attempt)
 def each_restart_is_a_loss(patch):
-    rewrite(patch, Keeper, "_is_lost", "now + timing.suspect_after", "inf")
+    patch.setattr(Keeper, "_lead", lambda *_: 60.0)
 
 
 @mutants.caught_by(stories.test_each_new_agent_crashes_before_its_sync)
 def a_handover_ends_all_instances(patch):
-    patch.setattr(Keeper, "_has_stalled", lambda *_: False)
+    patch.setattr(keeper, "_has_stalled", lambda *_: False)
 
 
 @mutants.caught_by(stories.test_the_stopped_agent_of_the_only_host_returns)
@@ -85,7 +86,12 @@ def one_silent_port_speaks_for_its_host(patch):
     with_patch(stories.test_dead_hosts_with_many_ports_leave_a_turn_to_one_that_serves)
 )
 def the_hosts_take_no_turns(patch):
-    rewrite(patch, Keeper, "_find_candidates", "zip_longest(*(", "((")
+    patch.setattr(keeper, "_URGENCY", lambda port: port.tried_at)
+
+
+@mutants.caught_by(with_patch(stories.test_each_of_many_lost_agents_has_its_turn_in_time))
+def the_work_begins_too_late(patch):
+    rewrite(patch, Keeper, "_lead", " + work", "")
 
 
 @mutants.caught_by(cut_off)
