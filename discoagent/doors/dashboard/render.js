@@ -1,14 +1,24 @@
 /* -- rendering -------------------------------------------------------------------------------- */
 
-let timer = 0, shownFilter = "", ready = false;
-let roomy = true;   // so few instances that each has its name beside its cell
+let timer = 0,
+  shownFilter = "",
+  ready = false;
+let roomy = true; // so few instances that each has its name beside its cell
 let rendered = 0;
-function changed() {  // the first change after a quiet moment shows at once
-  timer ||= setTimeout(() => { timer = 0; if (ready) render(); }, Math.max(30, rendered + RENDER_MS - performance.now()));
+function changed() {
+  // the first change after a quiet moment shows at once
+  timer ||= setTimeout(
+    () => {
+      timer = 0;
+      if (ready) render();
+    },
+    Math.max(30, rendered + RENDER_MS - performance.now()),
+  );
 }
 
 function render() {
-  const at = moment ?? now(), focus = document.activeElement;
+  const at = moment ?? now(),
+    focus = document.activeElement;
   const key = `${words.join(" ")}|${moment}`;
   const size = [...view.services.values()].reduce((sum, it) => sum + it.items.size, 0);
   const all = key !== shownFilter || roomy !== size <= 100;
@@ -16,7 +26,10 @@ function render() {
   shownFilter = key;
   const services = [];
   for (const [name, service] of view.services) {
-    if (!service.items.size && !service.lost.size) { view.services.delete(name); continue; }
+    if (!service.items.size && !service.lost.size) {
+      view.services.delete(name);
+      continue;
+    }
     if (all || service.changed || !service.verdict) {
       service.verdict = assess(service, at);
       service.drawn = false;
@@ -35,4 +48,3 @@ function render() {
   drawStrip();
   rendered = performance.now();
 }
-
