@@ -33,7 +33,8 @@ with Disco() as blocking:
 @app.post("/login")
 def sign_in(name: JsonField) -> str:
     """Return the token of a new session. A real application checks a password first."""
-    if not (name.isprintable() and 0 < len(name.encode()) <= NAME_BYTES_MAX):
+    visible = name.replace("\u200c", "").replace("\u200d", "")  # Persian and emoji need joiners
+    if not (visible and visible.isprintable() and len(name.encode()) <= NAME_BYTES_MAX):
         raise HTTPException(400, f"a name must be 1 to {NAME_BYTES_MAX} bytes of printable text")
     return sessions.create(name)
 

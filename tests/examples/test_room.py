@@ -347,6 +347,28 @@ def test_a_refused_name_is_explained(browser, servers) -> None:
         expect(page.get_by_role("status")).to_have_text(re.compile(r"Refused: .*\b128\b"))
 
 
+def test_names_may_have_joiners(browser, servers) -> None:
+    name = "علی\u200cرضا 👩\u200d💻"
+    with visits(browser, (servers[0], name)) as (page,):
+        assert page.locator("li:has(.you:visible) .name").text_content() == name
+    assert "printable" in str(servers[0].token("\u200d"))
+
+
+def test_a_message_to_a_hung_server_returns_to_its_field(browser, cluster) -> None:
+    with Server(cluster["a"].socket) as server, browser.new_page() as page:
+        page.clock.install()
+        sign_in(page, f"{server.url}/?name=patient")
+        server.process.send_signal(signal.SIGSTOP)
+        try:
+            say(page, "anyone?")
+            page.clock.fast_forward(10_000)
+            expect(page.get_by_role("alert")).to_contain_text("the server is away")
+            expect(page.get_by_label("Your message")).to_have_value("anyone?")
+        finally:
+            server.process.send_signal(signal.SIGCONT)
+        expect(page.get_by_role("status")).to_contain_text("here")
+
+
 def test_the_page_returns_with_its_server(browser, cluster) -> None:
     """It shows no stale list meanwhile, keeps what it cannot send, and is still away after."""
     with browser.new_page() as page:

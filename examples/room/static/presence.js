@@ -3,6 +3,7 @@
 
 const HEARTBEAT_MS = 15_000;
 const RETRY_MS = 1_000;
+const REPLY_MS = 10_000; // after which the server counts as away
 
 // Join a topic, also after each lost connection. `payload()` is what `authorize` gets.
 // `onSync` gets a Map of each key to its metas. `onTrouble` gets the reason of a refusal, or null
@@ -19,7 +20,12 @@ export function join(topic, { token, shouldRetry, payload, onSync, onTrouble, on
   function request(to, event, body) {
     return new Promise((resolve, reject) => {
       if (socket.readyState !== WebSocket.OPEN) return reject(null);
-      waiting.set(String(++ref), { resolve, reject });
+      const timer = setTimeout(() => {
+        reject(null);
+        onTrouble(null);
+        socket.close(); // a browser reports that only when the server answers, or a minute later
+      }, REPLY_MS);
+      waiting.set(String(++ref), { resolve, reject, timer });
       socket.send(JSON.stringify([to === topic ? "1" : null, String(ref), to, event, body]));
     });
   }
@@ -39,7 +45,8 @@ export function join(topic, { token, shouldRetry, payload, onSync, onTrouble, on
 
   function receive([, answered, , event, body]) {
     if (event === "phx_reply") {
-      const { resolve, reject } = waiting.get(answered);
+      const { resolve, reject, timer } = waiting.get(answered);
+      clearTimeout(timer);
       waiting.delete(answered);
       if (body.status === "ok") resolve();
       else reject(body.response.reason);
@@ -67,7 +74,10 @@ export function join(topic, { token, shouldRetry, payload, onSync, onTrouble, on
     };
     socket.onmessage = (message) => receive(JSON.parse(message.data));
     socket.onclose = async () => {
-      for (const { reject } of waiting.values()) reject(null);
+      for (const { reject, timer } of waiting.values()) {
+        clearTimeout(timer);
+        reject(null);
+      }
       waiting.clear();
       onTrouble(null);
       if (wasOpen || (await shouldRetry())) setTimeout(connect, RETRY_MS);
