@@ -4,6 +4,7 @@ import json
 import os
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -26,6 +27,7 @@ from discoagent.cli.commands.dev.doors import (
 from discoagent.client import Disco
 from discoagent.testing.scratch import Scratch
 from tests.cli.ctl import ANSWER_SECONDS, ARGV, ctl, ended, environment, line, remark, started
+from tests.ports import free_port
 from tests.processes import Running, command_line, door_command
 
 ASKS = """
@@ -171,6 +173,18 @@ def test_a_command_calls_by_xds_although_the_host_has_another_door():
         code, out, err = ctl("dev", "1", "--xds", "--", *call, env=others)
 
     assert (code, out) == (0, "HELLO\n"), err
+
+
+def test_the_chosen_http_port_or_none(scratch: Path) -> None:
+    port = free_port()
+    argv = ["dev", "1", "--http-port", str(port), "--", "printenv", "CONSUL_HTTP_ADDR"]
+    with socket.create_server(("127.0.0.1", port)):
+        code, _, err = ctl(*argv)
+    assert code == 2
+    assert f"--http-port: cannot listen on port {port}: Address already in use" in err
+    assert list(scratch.iterdir()) == []
+
+    assert ctl(*argv)[:2] == (0, f"127.0.0.1:{port}\n")
 
 
 def test_two_that_start_together_choose_different_ports():

@@ -21,6 +21,7 @@ from discoagent.cli.child import (
 )
 from discoagent.cli.command import GlobalOptions, load_library, subcommand, usage, whole_number
 from discoagent.cli.commands.dev.cluster import AGENTS_MAX, XDS_CONFIG, DevCluster, StoppedError
+from discoagent.cli.commands.dev.doors import USUAL_PORTS, DoorPort
 from discoagent.cli.output import Printer, info, next_steps
 from discoagent.client._sync.client import Disco
 from discoagent.system.extras import OF_DOORS, missing
@@ -45,6 +46,12 @@ XDS_FILE = "GRPC_XDS_BOOTSTRAP"  # gRPC prefers it to XDS_CONFIG, and would use 
 @click.option(
     "--http", is_flag=True, help="Also answer over HTTP, and print the dashboard's address."
 )
+@click.option(
+    "--http-port",
+    type=whole_number(1, 65_535),
+    metavar="PORT",
+    help="Answer over HTTP on this port, or fail if it is not free; implies --http.",
+)
 @click.option("--dns", is_flag=True, help="Also answer over DNS, and print a `dig` command to try.")
 @click.option(
     "--xds", is_flag=True, help="Also serve xDS, and print the `export` line for gRPC clients."
@@ -61,6 +68,7 @@ def dev(
     n: int | None,
     *,
     http: bool,
+    http_port: int | None,
     dns: bool,
     xds: bool,
     datacenters: int,
@@ -92,10 +100,12 @@ def dev(
             "lower one of the numbers",
             "datacenters",
         )
-    doors = [door for door, wanted in (("http", http), ("dns", dns), ("xds", xds)) if wanted]
-    for door in doors:
+    wanted = {"http": http or http_port, "dns": dns, "xds": xds}
+    names = [door for door, is_wanted in wanted.items() if is_wanted]
+    for door in names:
         if problem := missing(OF_DOORS[door]):
             usage(f"--{door}: {problem}", door)
+    doors = {door: _reserve(door, http_port if door == "http" else None) for door in names}
     printer = options.stream_printer()
     with (
         Signals(not_ignored(PASSED_ON if command else STOPPING)) as signals,
@@ -112,6 +122,14 @@ def dev(
         except StoppedError as stopped:
             return 128 + stopped.number if command else 0
     return 0
+
+
+def _reserve(door: str, chosen: int | None) -> DoorPort:
+    """Return the port that the user has chosen for a door, else its usual one or any other."""
+    try:
+        return DoorPort(chosen or USUAL_PORTS[door], is_required=chosen is not None)
+    except OSError as error:
+        usage(f"--{door}-port: cannot listen on port {chosen}: {error.strerror}", f"{door}-port")
 
 
 def _introduce(cluster: DevCluster, printer: Printer) -> None:

@@ -25,10 +25,11 @@ class DoorPort:
     """A port on loopback that is free for UDP and TCP: the usual one if it is.
 
     The door listens only a second or so later. Until `close`, no other `dev` takes the port, and
-    the kernel gives it to no TCP socket that asks for any port.
+    the kernel gives it to no TCP socket that asks for any port. If `is_required`, no other port
+    will do, and OSError says why it cannot be had.
     """
 
-    def __init__(self, usual: int) -> None:
+    def __init__(self, usual: int, *, is_required: bool = False) -> None:
         for wanted in itertools.chain([usual], itertools.repeat(0)):
             with contextlib.ExitStack() as held, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
                 claim = held.enter_context(socket.socket(socket.AF_UNIX))
@@ -38,6 +39,8 @@ class DoorPort:
                     claim.bind(f"\0discoagent-dev-port-{self.port}")
                     datagrams.bind(("127.0.0.1", self.port))
                 except OSError:
+                    if is_required:
+                        raise
                     continue
                 self._held = held.pop_all()
                 return
