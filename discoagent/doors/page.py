@@ -12,35 +12,48 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any, NamedTuple
 
-SCRIPTS = (
+# These take a view and a time, and return data. They use neither the document nor the clock.
+PURE_SCRIPTS = (
     "text.js",
     "model.js",
     "verdict.js",
-    "elements.js",
+    "headline.js",
+    "shares.js",
+    "feed.js",
     "filter.js",
+)
+# All scripts share one scope, and run in this order.
+_SCRIPTS = (
+    *PURE_SCRIPTS,
+    "state.js",
+    "elements.js",
     "render.js",
+    "view-header.js",
     "view-headline.js",
     "view-services.js",
     "view-nodes.js",
     "view-feed.js",
     "view-detail.js",
     "view-strip.js",
+    "view-tip.js",
     "input.js",
+    "requests.js",
+    "stream.js",
     "sources.js",
     "main.js",
 )
 
 
-def _read(*names: str) -> str:
-    """Return the joined text of files, which may be in a zip file."""
-    files = (pkgutil.get_data("discoagent.doors", name) for name in names)
-    return "".join(it.decode() for it in files if it)
+def _read(name: str) -> str:
+    data = pkgutil.get_data("discoagent.doors", name)  # it may be in a zip file
+    assert data is not None
+    return data.decode()
 
 
 # Read at the import, because an upgrade replaces the files under a running door.
 _HTML = _read("page.html")
-_STYLE = "\n" + _read("dashboard/style.css")
-_SCRIPT = "\n" + _read(*(f"dashboard/{name}" for name in SCRIPTS))
+_STYLE = _read("dashboard/style.css")
+_SCRIPT = "\n".join(['"use strict";', *(_read(f"dashboard/{name}") for name in _SCRIPTS)])
 _PLACE = "default-src 'none'"
 _DATA = '<script type="application/json" id="snapshot">'
 

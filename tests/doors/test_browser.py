@@ -243,7 +243,7 @@ def saved(host: Host, file: Path, datacenters: Sequence[Datacenter] = (), **othe
     critical = {**sick, "state": "critical"}
     data = {
         "at": ago(0),
-        "status": host.disco.status(),
+        "status": host.disco.status() | {"uptime_ms": 3_600_000},
         "members": [it.to_json() for it in host.disco.members()],
         "instances": [critical, well],
         "history": [
@@ -306,6 +306,15 @@ def test_the_past(host: Host, browser: "Browser", tmp_path: Path) -> None:
         expect(page.locator("#services .cell.passing")).to_have_count(3)
         page.get_by_role("button", name="Back to now").click()
         expect(headline).to_have_text("gone and sick are down")
+
+
+def test_the_slider_spans_the_record(host: Host, browser: "Browser", tmp_path: Path) -> None:
+    event = {"kind": "removed", "instance": None, "before": instance(host, "early")}
+    history = [event | {"cause": "deregistered", "at": ago(3000), "seen_at": ago(3000)}]
+    with opened(browser, saved(host, tmp_path / "long.html", history=history)) as page:
+        expect(page.locator("#from")).to_contain_text("Changes since")
+        page.get_by_label("Moment to look at").fill("0")
+        expect(page.locator("#services a.name", has_text="early")).to_be_visible()
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.releases.known import ROOT
 from tests.releases.running import TODAY, Code
 
-# Logs the real path of each module that a process executes, and of the HTML files that it opens.
+# Logs the real path of each module that a process executes, and of the dashboard's files.
 SITECUSTOMIZE = """
 import os, sys
 
@@ -15,7 +15,7 @@ HERE = os.path.dirname(__file__)
 def log(event, arguments):
     if event == "exec":
         path = getattr(arguments[0], "co_filename", "")
-    elif event == "open" and str(arguments[0]).endswith(".html"):
+    elif event == "open" and str(arguments[0]).endswith((".html", ".css", ".js")):
         path = str(arguments[0])
     else:
         return

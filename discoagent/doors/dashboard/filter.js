@@ -1,24 +1,61 @@
-/* -- the filter ------------------------------------------------------------------------------- */
+/* What the words of the filter select. Pure.
 
-let words = [];
-const texts = new WeakMap();
-function fits(it, state = "") {
+   Each word must match: a part of a name, an address, a tag or a label, or a whole state. */
+
+const searchTexts = new WeakMap(); // instance -> the text that words are looked for in
+
+function cellFits({it, state}, words) {
   if (!words.length) return true;
-  let text = texts.get(it);
-  if (text === undefined) {
-    const meta = Object.entries(it.meta ?? {}).map(([key, value]) => `${key}=${value}`);
-    text = [
+  if (!searchTexts.has(it)) {
+    const parts = [
       it.service,
       it.id,
       it.node,
-      it.address && endpoint(it),
-      ...(it.tags ?? []),
-      ...meta,
+      endpoint(it),
+      ...it.tags,
+      ...pairs(it.meta),
       it.owner?.unit,
-    ]
-      .join(" ")
-      .toLowerCase();
-    texts.set(it, text);
+    ];
+    searchTexts.set(it, parts.join(" ").toLowerCase());
   }
-  return words.every(word => text.includes(word) || state.startsWith(word));
+  const text = searchTexts.get(it);
+  return words.every(
+    word => text.includes(word) || word === state || (word === "paused" && it.paused),
+  );
+}
+
+function eventFits(event, words) {
+  if (!words.length) return true;
+  return cellFits({it: subjectOf(event), state: event.instance?.state ?? lossOf(event)}, words);
+}
+
+function nodeFits({node, state, labels, maint}, words) {
+  if (!words.length) return true;
+  const text = [node, ...pairs(labels)].join(" ").toLowerCase();
+  return words.every(word => text.includes(word) || word === state || (word === "maint" && maint));
+}
+
+const filterServices = (services, words) =>
+  services.filter(service => service.verdict.cells.some(cell => cellFits(cell, words)));
+
+/** The nodes that fit, or that have an instance that fits. */
+function filterNodes(view, services, words) {
+  const nodes = [...view.nodes.values()];
+  if (!words.length) return nodes;
+  const hosts = new Set();
+  for (const service of services) {
+    for (const cell of service.verdict.cells) if (cellFits(cell, words)) hosts.add(cell.it.node);
+  }
+  return nodes.filter(it => hosts.has(it.node) || nodeFits(it, words));
+}
+
+/** What Enter opens, as [kind, name]: the name itself, else one that begins so, else the first. */
+function bestMatch(services, nodes, words) {
+  const typed = words.join(" ");
+  const targets = [
+    ...services.map(it => ["service", it.name]),
+    ...nodes.map(it => ["node", it.node]),
+  ];
+  const find = test => targets.find(([, name]) => test(name.toLowerCase()));
+  return find(name => name === typed) ?? find(name => name.startsWith(typed)) ?? targets[0];
 }

@@ -1,17 +1,16 @@
-const saved = $("snapshot").textContent.trim();
+/* Starts the page. */
+
 if (saved) {
-  const data = JSON.parse(saved);
-  frozen = Date.parse(data.at);
-  status = data.status;
-  datacenters = data.datacenters ?? [];
-  takeMembers(data.members);
-  data.instances.forEach(it => present.put(it));
-  learn(data.history.map(it => ({...it, t: Date.parse(it.seen_at)})));
-  for (const [name, it] of Object.entries(data.why)) takeEvidence(name, it);
-  showStatus();
-  begin();
+  show();
 } else {
-  token = sessionStorage.getItem("token") ?? "";
   follow();
-  pollMembers();
+  poll();
+  setInterval(fetchDetail, DETAIL_MS);
+  document.addEventListener("visibilitychange", () => {
+    if (document.hidden) return closeIfHidden();
+    if (stream.connection.ending) reopenStream();
+    polling.pause.wake();
+    render();
+  });
 }
+setInterval(changed, 1000); // for the ages

@@ -1,158 +1,286 @@
-/* -- the model -------------------------------------------------------------------------------- */
+/* The cluster at one moment, and the events that led to it. Pure.
 
-/** Did the event end an instance that nobody ended on purpose? */
-const failed = ({kind, cause}) =>
-  kind === "removed" &&
-  (cause === "lease-expired" ||
-    cause === "check-expired" ||
-    cause === "node-down" ||
-    (cause?.startsWith("exit") && !EXPECTED.has(cause)));
-const worse = event =>
-  failed(event) || (event.instance?.state === "critical" && event.before?.state !== "critical");
+   An event is one of `watch` or `history`, with `t`: the time at which it was seen.
+   A turn is a change of a node's state: {t, node, before, after, reason}. */
+
+const LOG_MAX = 10_000; // events
+const TURNS_MAX = 1000;
+// After its start, an agent needs up to this time to meet its peers, and to see what it has missed.
+const MEETING_MS = 30_000;
+
+const USABLE = new Set(["passing", "warning", "suspect", "restarting"]);
+const PLANNED = new Set(["maint", "draining"]);
+const OVERLAYS = new Set(["suspect", "restarting"]); // states of a node that its instances show
+const FAILURES = new Set(["lease-expired", "check-expired", "node-down"]);
+const CLEAN_EXITS = new Set([
+  "exit:0",
+  "exit:SIGTERM",
+  "exit:SIGINT",
+  "exit:SIGHUP",
+  "exit:130",
+  "exit:143",
+]);
+
 const idOf = it => `${it.id}@${it.node}`;
 const nameOf = it => `${it.service}/${it.id}@${it.node}`;
+const subjectOf = event => event.instance ?? event.before;
+const fromHistory = event => ({...event, t: Date.parse(event.seen_at)});
 
-class View {
-  services = new Map(); // name -> {name, items: id -> instance, lost: id -> event, changed}
-  nodes = new Map(); // name -> member
-  turned = new Map(); // instance -> the event that gave it its present state
+/** What a removal leaves in sight: "lost" after a failure, "gone" if the cause is unknown, or "". */
+function lossOf({kind, cause, before}) {
+  if (kind !== "removed") return "";
+  if (cause === "unknown") return PLANNED.has(before.state) ? "" : "gone";
+  return FAILURES.has(cause) || (cause.startsWith("exit") && !CLEAN_EXITS.has(cause)) ? "lost" : "";
+}
 
-  service(name) {
-    let found = this.services.get(name);
-    if (!found)
-      this.services.set(name, (found = {name, items: new Map(), lost: new Map(), changed: true}));
-    return found;
+function isFailure(event) {
+  if (event.kind === "removed") return lossOf(event) === "lost";
+  if (event.cause === "node-returned") return false;
+  return event.instance.state === "critical" && event.before?.state !== "critical";
+}
+
+/** A list shows the state of an instance's node in place of its own. That ends without an event. */
+function withoutOverlay(it) {
+  if (!OVERLAYS.has(it.state)) return it;
+  const warns = [...it.checks, ...it.node_checks].some(check => check.state === "warning");
+  return {...it, state: warns ? "warning" : "passing", reason: null};
+}
+
+class Service {
+  items = new Map(); // id -> instance
+  lost = new Map(); // id -> the removal of an instance that nothing has replaced
+  newcomers = new Map(); // id -> time, of additions learnt afterwards that replaced nothing
+  verdict = null; // the cache of `survey`, cleared by each change
+
+  constructor(name) {
+    this.name = name;
   }
-  put(it) {
-    const service = this.service(it.service);
-    service.items.set(idOf(it), it);
-    service.changed = true;
+
+  /** An addition replaces a loss: that of its id, else one of its node, else the oldest. */
+  noteAddition({instance, cause, t}) {
+    if (this.lost.delete(idOf(instance))) return;
+    const ids = [...this.lost.keys()];
+    if (this.lost.delete(ids.find(id => id.endsWith(`@${instance.node}`)) ?? ids[0])) return;
+    if (cause === "registered") return;
+    for (const [id, addedAt] of this.newcomers) {
+      if (t - addedAt < MEETING_MS) break;
+      this.newcomers.delete(id);
+    }
+    this.newcomers.set(idOf(instance), t);
   }
-  drop(it) {
-    const service = this.service(it.service);
-    service.items.delete(idOf(it));
-    service.changed = true;
-  }
-  take(event) {
-    if (event.kind === "removed") this.drop(event.before);
-    else this.put(event.instance);
-  }
-  undo(event) {
-    if (event.kind === "added") this.drop(event.instance);
-    else if (event.before) this.put(event.before);
-  }
-  /** Remember what explains the present: the last change of state, and instances that failed. */
-  explain(event) {
-    const it = event.instance ?? event.before,
-      service = this.service(it.service),
-      id = idOf(it);
-    if (event.kind === "updated" && event.before?.state === it.state) return;
-    if (event.kind === "removed") {
-      this.turned.delete(nameOf(it));
-      if (failed(event)) service.lost.set(id, event);
-    } else {
-      this.turned.set(nameOf(it), event);
-      if (event.kind === "added" && !service.lost.delete(id)) {
-        // it replaces a lost one, first of its node
-        const ids = [...service.lost.keys()];
-        service.lost.delete(ids.find(lost => lost.endsWith(`@${it.node}`)) ?? ids[0]);
+
+  /** `knownAt` is the time of the removed instance's last change of state. */
+  noteRemoval(event, knownAt) {
+    const id = idOf(event.before);
+    const loss = lossOf(event);
+    this.newcomers.delete(id);
+    if (!loss || this.lost.has(id)) return;
+    if (loss === "gone") {
+      // The successor can arrive first. An instance that arrived with the removed one is none.
+      const earliest = Math.max(event.t - MEETING_MS, knownAt);
+      for (const [newcomer, addedAt] of this.newcomers) {
+        if (addedAt <= earliest) continue;
+        this.newcomers.delete(newcomer);
+        return;
       }
     }
-    service.changed = true;
-  }
-  state(it) {
-    const node = this.nodes.get(it.node)?.state;
-    return OVERLAID.has(it.state) && (node === "suspect" || node === "restarting")
-      ? node
-      : it.state;
+    this.lost.set(id, event);
   }
 }
 
-const present = new View();
-let view = present; // that is shown
-let moment = null; // the time that is looked at; null: the present
-let log = []; // events, oldest first: those of watch and history, with `t`, when they were seen
-let nodeLog = []; // changes of nodes: {t, node, before, after, reason}
-let feed = []; // the log in groups: what one cause did at one time is one line
-let status = {};
-let datacenters = null; // the own first; empty in a cluster without gateways; null: not known
-let skew = 0; // by which the clock of the agent is ahead of ours
-let frozen = null; // the time at which a saved page was made
-const evidence = new Map(); // node -> answer of `why`
-const now = () => frozen ?? Date.now() + skew;
+class View {
+  services = new Map(); // name -> Service
+  nodes = new Map(); // name -> member; in the past its state may be "unknown"
+  log = []; // events, oldest first
+  turns = []; // oldest first
+  turned = new Map(); // name of an instance -> the time at which it got its state
+  feed = new Feed();
+  datacenters = null; // the own first; empty in a cluster without gateways; null: not known
+  status = {}; // of the agent; empty in the past
+  isPast = false;
+  isOnRecord = true;
 
-function record(event) {
-  log.push(event);
-  present.explain(event);
-  group(event);
-  if (log.length > LOG_MAX * 1.1) log = log.slice(-LOG_MAX);
-}
+  /** Return the service of an instance that changes. */
+  changing({service: name}) {
+    if (!this.services.has(name)) this.services.set(name, new Service(name));
+    const service = this.services.get(name);
+    service.verdict = null;
+    return service;
+  }
 
-function group(event) {
-  const it = event.instance ?? event.before,
-    ofNode = event.cause?.startsWith("node-");
-  const key = `${event.kind} ${event.cause} ${ofNode ? it.node : it.service}`;
-  for (let i = feed.length - 1; i >= 0 && i > feed.length - 9; i--) {
-    if (feed[i].key === key && event.t - feed[i].last < 2000) {
-      feed[i].events.push(event);
-      feed[i].last = event.t;
-      return;
+  put(it) {
+    this.changing(it).items.set(idOf(it), withoutOverlay(it));
+  }
+
+  drop(it) {
+    this.changing(it).items.delete(idOf(it));
+  }
+
+  /** Add an event to the explanations. It changes no instance. */
+  record(event) {
+    this.log.push(event);
+    this.feed.add(event);
+    const it = subjectOf(event);
+    if (event.kind === "updated" && event.before.state === it.state) return;
+    const service = this.changing(it);
+    if (event.kind === "removed") {
+      service.noteRemoval(event, this.turned.get(nameOf(it)) ?? 0);
+      this.turned.delete(nameOf(it));
+    } else {
+      if (event.kind === "added") service.noteAddition(event);
+      this.turned.set(nameOf(it), event.t);
     }
   }
-  feed.push({key, t: event.t, last: event.t, events: [event], ofNode});
-  if (feed.length > 2000) feed = feed.slice(-1500);
-}
 
-function learn(events) {
-  log = [];
-  feed = [];
-  present.turned.clear();
-  for (const service of present.services.values()) service.lost.clear();
-  events.forEach(record);
-}
-
-function takeMembers(members) {
-  const seen = new Set();
-  for (const it of members) {
-    const before = present.nodes.get(it.node);
-    if (before && before.state !== it.state)
-      turn({t: now(), node: it.node, before: before.state, after: it.state, reason: ""});
-    if (before?.state !== it.state)
-      for (const service of present.services.values()) service.changed = true;
-    present.nodes.set(it.node, it);
-    seen.add(it.node);
+  /** The state of an instance as `discoctl list` has it. One on a node that is down is kept. */
+  stateOf(it) {
+    if (!USABLE.has(it.state)) return it.state;
+    const node = this.nodes.get(it.node)?.state;
+    return node === "down" ? "suspect" : OVERLAYS.has(node) ? node : it.state;
   }
-  for (const name of present.nodes.keys()) if (!seen.has(name)) present.nodes.delete(name);
-}
 
-function turn(change) {
-  nodeLog.push(change);
-  if (nodeLog.length > 1000) nodeLog.shift();
-  wanted.add(change.node);
-}
-
-/** Take the agent's own record of a node's states in place of what the page saw of them. */
-function takeEvidence(name, found) {
-  evidence.set(name, found);
-  if (!found.changes.length) return;
-  nodeLog = nodeLog
-    .filter(it => it.node !== name)
-    .concat(found.changes.map(it => ({...it, t: Date.parse(it.at), node: name})))
-    .sort((a, b) => a.t - b.t);
-}
-
-/** Make the view of a past moment. */
-function viewOf(t) {
-  const past = new View();
-  for (const service of present.services.values())
-    past.service(service.name).items = new Map(service.items);
-  for (let i = log.length - 1; i >= 0 && log[i].t > t; i--) past.undo(log[i]);
-  for (const event of log) if (event.t <= t) past.explain(event);
-  for (const [name, member] of present.nodes) {
-    const turns = nodeLog.filter(it => it.node === name),
-      last = turns.findLast(it => it.t <= t);
-    const state = last ? last.after : turns.length ? turns[0].before : member.state;
-    if (state) past.nodes.set(name, {...member, state, heard_ms: null});
+  lastTurn(node, state) {
+    return this.turns.findLast(it => it.node === node && it.after === state);
   }
-  return past;
+}
+
+/** The view that the agent's answers change. Past views are made from it. */
+class Present extends View {
+  evidence = new Map(); // node -> the answer of `why`
+  latest = new Map(); // name of an instance -> its last event in the log
+  startedAt = 0; // of the agent
+  recordFrom = 0; // the log lacks events before this time
+
+  /** Make the view of the data that `discoctl dashboard` saves. */
+  static fromSaved(data) {
+    const present = new Present();
+    const at = Date.parse(data.at);
+    present.datacenters = data.datacenters;
+    present.takeStatus(data.status, at);
+    present.takeMembers(data.members, at);
+    for (const it of data.instances) present.put(it);
+    for (const event of data.history) present.record(fromHistory(event));
+    for (const [node, why] of Object.entries(data.why)) present.takeEvidence(node, why);
+    return present;
+  }
+
+  takeStatus(status, at) {
+    if (status.incarnation !== this.status.incarnation) this.startedAt = at - status.uptime_ms;
+    this.status = status;
+  }
+
+  /** Return the names of the nodes whose state has changed. */
+  takeMembers(members, at) {
+    const before = this.nodes;
+    this.nodes = new Map(members.map(it => [it.node, it]));
+    const changed = members.filter(it => it.state !== before.get(it.node)?.state);
+    if (changed.length || before.size !== members.length) this.clearVerdicts();
+    const turns = changed
+      .filter(it => before.has(it.node))
+      .map(({node, state}) => ({
+        t: at,
+        node,
+        before: before.get(node).state,
+        after: state,
+        reason: "",
+      }));
+    this.turns = [...this.turns, ...turns].slice(-TURNS_MAX);
+    return turns.map(it => it.node);
+  }
+
+  /** Take the agent's record of a node's turns, which begins with its start, over the page's. */
+  takeEvidence(node, why) {
+    this.evidence.set(node, why);
+    const turns = why.changes.map(it => ({...it, t: Date.parse(it.at), node}));
+    if (!turns.length) return;
+    const others = this.turns.filter(it => it.node !== node || it.t < turns[0].t);
+    this.turns = [...others, ...turns].sort((a, b) => a.t - b.t);
+    for (const service of this.services.values()) {
+      if (service.verdict?.hasRemarks) service.verdict = null;
+    }
+  }
+
+  clearVerdicts() {
+    for (const service of this.services.values()) service.verdict = null;
+  }
+
+  /** The stream and the history overlap, so the last event of an instance may come again. */
+  record(event) {
+    const name = nameOf(subjectOf(event));
+    const last = this.latest.get(name);
+    const mayRepeat = last && (event.at === last.at || event.cause === "unknown");
+    if (mayRepeat && JSON.stringify(event.instance) === JSON.stringify(last.instance)) return;
+    this.latest.set(name, event);
+    event.t = Math.max(event.t, this.log.at(-1)?.t ?? 0); // the times are those of two clocks
+    super.record(event);
+    if (this.log.length > LOG_MAX * 1.1) {
+      this.log = this.log.slice(-LOG_MAX);
+      this.latest = new Map(this.log.map(it => [nameOf(subjectOf(it)), it]));
+      this.recordFrom = this.log[0].t;
+    }
+  }
+
+  /** Record those events that the log lacks. None of them was seen before `from`. */
+  recordMissing(events, from) {
+    // An event of unknown cause has no exact time, so the version of its instance identifies it.
+    const byTime = it => `${it.kind} ${nameOf(subjectOf(it))} at ${it.at}`;
+    const byVersion = it => `${it.kind} ${nameOf(subjectOf(it))} of ${subjectOf(it).updated_at}`;
+    const recent = events.length ? this.log.filter(it => it.t >= from) : [];
+    const known = new Set(recent.flatMap(it => [byTime(it), byVersion(it)]));
+    for (const event of events) {
+      const identify = event.cause === "unknown" ? byVersion : byTime;
+      if (!known.size || !known.has(identify(event))) this.record(event);
+    }
+  }
+
+  /** Begin the record anew, because the events before this time cannot be joined to later ones. */
+  restartRecord(from) {
+    Object.assign(this, {log: [], feed: new Feed(), recordFrom: from});
+    this.latest.clear();
+    this.turned.clear();
+    for (const service of this.services.values()) service.lost.clear();
+    this.clearVerdicts();
+  }
+
+  /** Make the view of a past time by undoing the later events. */
+  viewAt(at) {
+    const past = Object.assign(new View(), {isPast: true});
+    for (const {name, items} of this.services.values()) {
+      past.changing({service: name}).items = new Map(items);
+    }
+    const count = this.log.findLastIndex(it => it.t <= at) + 1;
+    for (const event of this.log.slice(count).reverse()) {
+      if (event.kind === "added") past.drop(event.instance);
+      else past.put(event.before);
+    }
+    const hosted = new Map(); // node -> one of its instances, which all have the node's health
+    for (const service of past.services.values()) {
+      for (const it of service.items.values()) hosted.set(it.node, it);
+    }
+    if (at < this.recordFrom || (at < this.startedAt && !count && !hosted.size)) {
+      return Object.assign(new View(), {isPast: true, isOnRecord: false});
+    }
+
+    for (const event of this.log.slice(0, count)) past.record(event);
+    past.turns = this.turns.filter(it => it.t <= at);
+    past.datacenters = this.datacenters?.length ? null : this.datacenters; // they have no record
+    for (const node of new Set([...this.nodes.keys(), ...hosted.keys()])) {
+      const instance = hosted.get(node);
+      const state = this.nodeStateAt(node, at) ?? (instance && "unknown");
+      if (!state) continue;
+      const health = {maint: instance?.node_maint, checks: instance?.node_checks};
+      past.nodes.set(node, {...this.nodes.get(node), ...health, node, state, heard_ms: null});
+    }
+    return past;
+  }
+
+  /** The state of a node at a past time: "unknown" if it is not on record, null for no member. */
+  nodeStateAt(node, at) {
+    const turns = this.turns.filter(it => it.node === node);
+    const last = turns.findLast(it => it.t <= at);
+    if (last) return last.after === "forgotten" ? null : last.after;
+    const [next] = turns;
+    if (at >= this.startedAt) return next ? next.before : this.nodes.get(node)?.state;
+    return next?.before === null && next.t > this.startedAt + MEETING_MS ? null : "unknown";
+  }
 }

@@ -1,30 +1,4 @@
-"use strict";
-/* The page shows one view of the cluster: the present, which the stream of events changes, or a past
-   moment, made from the present by undoing events. What comes from the cluster is only ever set as
-   text, never as markup. */
-
-const STRIP_MS = 600_000; // of the strip and its slider
-const LOST_MS = 3_600_000; // for which an instance that failed and was not replaced is shown
-const LOG_MAX = 10_000; // events held
-const CELLS_MAX = 500; // of one service
-const FEED_MAX = 150; // lines of what happened
-const RENDER_MS = 500; // between two renderings, so that a flood of events costs little
-const USABLE = new Set(["passing", "warning", "suspect", "restarting"]);
-const OVERLAID = new Set(["passing", "warning"]);
-const PLANNED = new Set(["maint", "draining"]);
-const EXPECTED = new Set([
-  "exit:0",
-  "exit:SIGTERM",
-  "exit:SIGINT",
-  "exit:SIGHUP",
-  "exit:130",
-  "exit:143",
-]);
-const NODE_LEVEL = {alive: 0, suspect: 1, restarting: 1, down: 3, left: 9};
-const narrow = matchMedia("(max-width: 759px)");
-const $ = id => document.getElementById(id);
-
-/* -- text ------------------------------------------------------------------------------------- */
+/* Words for times, numbers, instances and events. Pure. */
 
 const TIME = new Intl.DateTimeFormat([], {
   hour: "2-digit",
@@ -33,9 +7,12 @@ const TIME = new Intl.DateTimeFormat([], {
   hourCycle: "h23",
 });
 const DAY = new Intl.DateTimeFormat([], {day: "numeric", month: "short"});
-const clock = t => TIME.format(t);
-const isToday = t => DAY.format(t) === DAY.format(now());
-const stamp = t => (isToday(t) ? clock(t) : `${DAY.format(t)} ${clock(t)}`);
+
+/** The time of day of `t`, with its date unless that is the date of `today`. */
+function timestamp(t, today) {
+  const day = DAY.format(t);
+  return day === DAY.format(today) ? TIME.format(t) : `${day} ${TIME.format(t)}`;
+}
 
 function span(ms) {
   const s = Math.max(0, ms) / 1000;
@@ -53,8 +30,12 @@ const endpoint = it =>
     : `${it.address.includes(":") ? `[${it.address}]` : it.address}:${it.port}`;
 const base = path => path.slice(path.lastIndexOf("/") + 1);
 
-/** Texts in which numbers sort by value: node-2 before node-10. */
-const orders = new Map();
+const pairs = object => Object.entries(object ?? {}).map(pair => pair.join("="));
+const percent = share => `${(100 * share).toFixed(1)}%`;
+
+const orders = new Map(); // the cache of `order`
+
+/** A text in which numbers sort by value: node-2 before node-10. */
 function order(name) {
   let found = orders.get(name);
   if (found === undefined) {
@@ -86,6 +67,12 @@ function checkName(it) {
   return what ? `${it.kind} ${what}` : it.kind;
 }
 
+const failingChecks = checks =>
+  (checks ?? [])
+    .filter(it => it.state !== "passing")
+    .map(checkName)
+    .join(", ");
+
 function exitText(cause) {
   const code = cause.slice(5);
   if (!code) return "process ended";
@@ -101,13 +88,21 @@ function phrase(event) {
     case "check": {
       if (before?.state === instance.state && instance.reason)
         return `still ${instance.state}: ${instance.reason}`;
-      const failing = instance.checks.filter(it => it.state !== "passing").map(checkName);
-      return `${before?.state ?? "pending"} → ${instance.state}${failing.length ? `: check ${failing.join(", ")}` : ""}`;
+      const failing = failingChecks(instance.checks);
+      return `${before?.state ?? "pending"} → ${instance.state}${failing && `: check ${failing}`}`;
     }
     case "maint":
+      if (instance.paused && !instance.own_maint && !instance.node_maint) {
+        return `${before.own_maint || before.node_maint ? "maintenance" : "draining"} ended, still paused`;
+      }
       if (instance.maint)
         return `maintenance${instance.maint.reason ? `: ${instance.maint.reason}` : ""}`;
       return before?.state === "draining" ? "no longer draining" : "maintenance ended";
+    case "traffic":
+      if (!instance.paused && before.paused) return "resumed";
+      if (instance.paused && instance.paused.reason !== before.paused?.reason)
+        return pauseText(instance);
+      return `${differences(before, instance)} by a traffic rule`;
     case "drained":
       return "draining";
     case "check-expired":
@@ -115,7 +110,7 @@ function phrase(event) {
     case "lease-expired":
       return "lease expired";
     case "node-down":
-      return `hidden, ${before.node} is down`;
+      return `hidden when ${before.node} went down`;
     case "node-left":
       return `removed, ${before.node} left`;
     case "node-forgotten":
@@ -137,8 +132,12 @@ function phrase(event) {
   }
 }
 
-const lossText = event =>
-  event.cause === "node-down" ? `${event.before.node} is down` : phrase(event);
+/** The reason of a pause names its author. */
+const pauseText = it => (it.paused ? (it.paused.reason ?? "paused") : "");
+
+/** Who caused an event: its actor, or the process that ended. */
+const author = event =>
+  actor(event.actor ?? (event.cause.startsWith("exit") ? event.before.owner : null));
 
 function differences(before, after) {
   const shown = it => ({

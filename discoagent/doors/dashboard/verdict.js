@@ -1,95 +1,166 @@
-/* -- the verdict on a service ----------------------------------------------------------------- */
+/* The health of services and nodes in a view. Pure.
 
-/** Level 3: no instance is usable; 2: some failed; 1: worth a look; 0: well. */
-function assess(service, at) {
-  const states = {},
-    problems = [];
-  let usable = 0;
-  for (const it of service.items.values()) {
-    const state = view.state(it);
-    states[state] = (states[state] ?? 0) + 1;
-    if (USABLE.has(state)) usable++;
-    if (state !== "passing") problems.push(problem(it, state));
+   Only the number of usable instances says whether a service is up, as in `discoctl services`.
+   The level says how loud to be. */
+
+const LOST_MS = 3_600_000; // for which a loss stays in sight
+const STARTING_MS = 10_000; // for which a service may be pending before it counts as down
+const VERDICT_MS = 5000; // after which the ages in a verdict are renewed
+
+const WELL = 0;
+const NOTABLE = 1;
+const IMPAIRED = 2; // an instance has failed, and others are usable
+const DOWN = 3; // a failure has left no usable instance
+const NEUTRAL = -1; // out of use on purpose, or not on record
+
+const STATE_TEXT = {warning: "with a warning", maint: "in maintenance"};
+const URGENCY = {lost: 3, critical: 3, gone: 2, warning: 2, suspect: 2, restarting: 2, pending: 1};
+const NODE_LEVEL = {alive: WELL, down: DOWN, left: NEUTRAL, unknown: NEUTRAL};
+
+/** Return the services of a view by name, each with a current `verdict`. Expired losses end. */
+function survey(view, at) {
+  for (const service of view.services.values()) {
+    const {verdict} = service;
+    if (verdict && !(verdict.hasRemarks && at - verdict.at >= VERDICT_MS)) continue;
+    for (const [id, event] of service.lost) {
+      if (event.t < at - LOST_MS) service.lost.delete(id);
+    }
+    if (service.items.size || service.lost.size) service.verdict = assess(view, service, at);
+    else view.services.delete(service.name);
   }
+  return [...view.services.values()].sort(byName(it => it.name));
+}
+
+/** `cells` has the held and lost instances as {it, state, event}. All parts of the page read it. */
+function assess(view, service, at) {
+  const cells = [];
+  for (const it of service.items.values()) cells.push({it, state: view.stateOf(it)});
   for (const [id, event] of service.lost) {
-    if (event.t < at - LOST_MS) service.lost.delete(id);
-    else
-      problems.push({
-        id: event.before.id,
-        node: event.before.node,
-        state: "lost",
-        since: event.t,
-        why: lossText(event),
-        ofNode: event.cause === "node-down",
-      });
+    if (!service.items.has(id)) cells.push({it: event.before, state: lossOf(event), event});
   }
-  const total = service.items.size,
-    has = test => problems.some(test);
-  let level = 0;
-  if (usable === 0)
-    level = has(it => !PLANNED.has(it.state) && (it.state !== "pending" || at - it.since > 10_000))
-      ? 3
-      : 1;
-  else if (has(it => it.state === "critical" || (it.state === "lost" && !it.ofNode))) level = 2;
-  else if (has(it => !PLANNED.has(it.state) && !it.ofNode)) level = 1;
-  // A node that fails explains itself: each of its services has others, or the level is 3.
-  const own = level === 3 ? problems : problems.filter(it => !it.ofNode);
-  return {level, usable, total, states, problems: own, expected: total + service.lost.size};
+  const remarks = cells.filter(it => it.state !== "passing").map(cell => remarkOn(view, cell));
+  const usable = cells.filter(it => USABLE.has(it.state)).length;
+  // A node's trouble is told once, at the node, unless a service has nothing else to offer.
+  const own = usable ? remarks.filter(it => !it.isOfNode) : remarks;
+  return {
+    at,
+    cells,
+    usable,
+    total: service.items.size,
+    level: levelOf(usable, own, at),
+    remarks: own,
+    hasRemarks: remarks.length > 0,
+  };
 }
 
-function problem(it, state) {
-  const ofNode = state === "suspect" || state === "restarting";
-  const since =
-    (ofNode
-      ? nodeLog.findLast(each => each.node === it.node && each.after === state)
-      : view.turned.get(nameOf(it))
-    )?.t ?? Date.parse(it.updated_at);
-  const failing = it.checks.filter(check => check.state !== "passing").map(checkName);
-  const why =
-    {
-      suspect: `${it.node} is silent`,
-      restarting: `the agent on ${it.node} restarts`,
-      maint: it.maint?.reason ?? "",
-      draining: "",
-    }[state] ??
-    it.reason ??
-    (failing.length ? `check ${failing.join(", ")} does not pass` : "");
-  return {id: it.id, node: it.node, state, since, why, ofNode};
+function levelOf(usable, remarks, at) {
+  const hasFailed = remarks.some(it => it.state === "critical" || it.state === "lost");
+  if (!usable) {
+    const isStuck = remarks.some(it => it.state === "pending" && at - it.since > STARTING_MS);
+    return hasFailed || isStuck ? DOWN : NOTABLE;
+  }
+  if (hasFailed) return IMPAIRED;
+  return remarks.some(it => !PLANNED.has(it.state)) ? NOTABLE : WELL;
 }
 
-const STATE_TEXT = {
-  critical: "critical",
-  warning: "with a warning",
-  pending: "pending",
-  maint: "in maintenance",
-  draining: "draining",
-  suspect: "suspect",
-  restarting: "restarting",
-  lost: "lost",
-};
+/** Since when a cell has its state, and why. `isOfNode`: the state of its node explains it. */
+function remarkOn(view, {it, state, event}) {
+  const remark = {id: it.id, node: it.node, state, isOfNode: false};
+  if (event) return {...remark, since: event.t, ...explainLoss(view, event)};
+  const since = view.turned.get(nameOf(it)) ?? Date.parse(it.updated_at);
+  if (!OVERLAYS.has(state)) return {...remark, since, why: explainState(it)};
 
-/** The problems of a service in one line: those of one state and reason together. */
+  const node = view.nodes.get(it.node).state;
+  const why = {
+    suspect: `${it.node} is silent`,
+    restarting: `the agent on ${it.node} restarts`,
+    down: `kept although ${it.node} is down, because the port accepts connections`,
+  }[node];
+  return {
+    ...remark,
+    since: view.lastTurn(it.node, node)?.t ?? null,
+    why,
+    isOfNode: node !== "down",
+  };
+}
+
+function explainState(it) {
+  if (it.state === "draining") return "";
+  if (it.state === "maint") {
+    return [...new Set([it.maint?.reason, pauseText(it)])].filter(Boolean).join("; ");
+  }
+  const failing = failingChecks(it.checks);
+  return it.reason ?? (failing && `check ${failing} does not pass`);
+}
+
+/** A node explains a loss only until it is back. */
+function explainLoss(view, event) {
+  const {node} = event.before;
+  if (event.cause === "unknown") return {why: "the cause is unknown"};
+  if (event.cause !== "node-down") return {why: phrase(event)};
+  if (view.lastTurn(node, "alive")?.t > event.t) return {why: `${node} came back without it`};
+  const isDown = view.nodes.get(node)?.state === "down";
+  return {why: `${node} ${isDown ? "is" : "went"} down`, isOfNode: true};
+}
+
+/** Such as "critical for 3 s: timed out". */
+function remarkText({state, since, why}, at) {
+  const isLoss = state === "lost" || state === "gone";
+  const age =
+    since === null ? "" : isLoss ? ` ${span(at - since)} ago` : ` for ${span(at - since)}`;
+  return `${STATE_TEXT[state] ?? state}${age}${why ? `: ${why}` : ""}`;
+}
+
+/** The remarks on a service as [who, text], those of one state and reason together. */
 function because(verdict, at) {
-  const groups = new Map();
-  for (const it of verdict.problems) {
-    const key = `${it.state} ${it.why}`;
-    if (!groups.has(key)) groups.set(key, []);
-    groups.get(key).push(it);
-  }
-  const weight = {lost: 3, critical: 3, warning: 2, suspect: 2, restarting: 2, pending: 1};
-  const sorted = [...groups.values()].sort(
-    (a, b) => (weight[b[0].state] ?? 0) - (weight[a[0].state] ?? 0) || b.length - a.length,
-  );
-  const texts = sorted.slice(0, 2).map(each => {
-    const {state, why, id, node} = each[0],
-      age = span(at - Math.min(...each.map(it => it.since)));
-    const who = each.length === 1 ? `${id} on ${node}` : `${each.length} instances`;
-    return [
-      who,
-      `${state === "lost" ? ` lost ${age} ago` : ` ${STATE_TEXT[state] ?? state} for ${age}`}${why ? `: ${why}` : ""}`,
-    ];
+  const groups = grouped(verdict.remarks, it => `${it.state} ${it.why}`);
+  const urgency = ([first]) => URGENCY[first.state] ?? 0;
+  groups.sort((a, b) => urgency(b) - urgency(a) || b.length - a.length);
+  const texts = groups.slice(0, 2).map(group => {
+    // Of several ages, only the shortest is true of all.
+    const latest = group.reduce((a, b) => (b.since > a.since ? b : a));
+    const who = group.length === 1 ? `${latest.id} on ${latest.node}` : `${group.length} instances`;
+    return [who, ` ${remarkText(latest, at)}`];
   });
-  const rest = sorted.slice(2).reduce((sum, each) => sum + each.length, 0);
-  if (rest) texts.push([`${rest} more`, ""]);
-  return texts;
+  const rest = groups.slice(2).flat().length;
+  return rest ? [...texts, [`${rest} more`, ""]] : texts;
+}
+
+function grouped(items, keyOf) {
+  const groups = new Map();
+  for (const item of items) {
+    const key = keyOf(item);
+    if (!groups.has(key)) groups.set(key, []);
+    groups.get(key).push(item);
+  }
+  return [...groups.values()];
+}
+
+function cellLevel({state}) {
+  if (state === "critical" || state === "lost") return DOWN;
+  return state === "passing" ? WELL : PLANNED.has(state) ? NEUTRAL : NOTABLE;
+}
+
+/** The level of a node, and all that keeps it from being simply alive. */
+function nodeVerdict(view, {node, state, maint, checks, heard_ms}, at) {
+  const failing = failingChecks(checks);
+  const level = NODE_LEVEL[state] ?? NOTABLE;
+  const isLate = heard_ms >= 2500 && (level === WELL || level === NOTABLE);
+  const texts = [
+    state !== "alive" && nodeStateText(view, node, state, at),
+    maint && `in maintenance${maint.reason ? `: ${maint.reason}` : ""}`,
+    failing && `check ${failing} does not pass`,
+    isLate && `heard ${span(heard_ms)} ago`,
+  ];
+  return {
+    level: level || (failing ? NOTABLE : maint ? NEUTRAL : WELL),
+    text: texts.filter(Boolean).join(", "),
+  };
+}
+
+function nodeStateText(view, node, state, at) {
+  if (state === "unknown") return "state not on record";
+  const turn = view.lastTurn(node, state);
+  if (!turn) return state;
+  return `${state} for ${span(at - turn.t)}${turn.reason ? `: ${turn.reason}` : ""}`;
 }

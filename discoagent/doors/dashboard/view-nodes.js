@@ -1,61 +1,37 @@
-function renderNodes(at) {
-  const counts = new Map(),
-    fitting = new Set();
-  for (const service of view.services.values())
-    for (const it of service.items.values()) {
-      counts.set(it.node, (counts.get(it.node) ?? 0) + 1);
-      if (words.length && fits(it, view.state(it))) fitting.add(it.node);
-    }
-  const nodes = [...view.nodes.values()],
-    own = word => it =>
-      it.node.toLowerCase().includes(word) ||
-      it.state.startsWith(word) ||
-      Object.entries(it.labels ?? {}).some(pair => pair.join("=").toLowerCase().includes(word));
-  const shown = nodes.filter(
-    it => !words.length || fitting.has(it.node) || words.every(word => own(word)(it)),
-  );
-  const rank = it => (it.state === "left" ? -1 : (NODE_LEVEL[it.state] ?? 1)),
-    name = byName(it => it.node);
-  shown.sort((a, b) => rank(b) - rank(a) || name(a, b));
-  set(
-    $("h-nodes").children[0],
-    words.length ? `${shown.length} of ${nodes.length}` : `${nodes.length}`,
-  );
-  list(
-    $("nodes"),
-    shown,
-    it => it.node,
-    nodeRow,
-    (row, it) => {
-      const level = NODE_LEVEL[it.state] ?? 1,
-        [sign, , count, why] = row.children;
-      look(sign, `sign l${level}`);
-      set(count, `${counts.get(it.node) ?? 0}`);
-      const last = level
-        ? nodeLog.findLast(each => each.node === it.node && each.t <= at && each.after === it.state)
-        : null;
-      const heard =
-        it.heard_ms === null || it.heard_ms < 2500 || level > 1
-          ? ""
-          : `heard ${span(it.heard_ms)} ago`;
-      const told =
-        it.state === "alive"
-          ? ""
-          : `${it.state}${last ? ` for ${span(at - last.t)}${last.reason ? `: ${last.reason}` : ""}` : ""}`;
-      const text = [told, heard].filter(Boolean).join(", ");
-      hide(why, !text);
-      set(why, text);
-    },
-    ["No node fits the filter."],
-  );
+/* The list of nodes. */
+
+let shownNodes = []; // in the order of their rows
+
+function renderNodes(services, at) {
+  const counts = new Map();
+  for (const service of services) {
+    for (const {node} of service.items.values()) counts.set(node, (counts.get(node) ?? 0) + 1);
+  }
+  const rank = it =>
+    it.state === "left" ? -1 : it.level === NEUTRAL ? (it.maint ? 0.5 : 0) : it.level;
+  const byNode = byName(it => it.node);
+  shownNodes = filterNodes(view, services, words)
+    .map(it => ({...it, ...nodeVerdict(view, it, at)}))
+    .sort((a, b) => rank(b) - rank(a) || byNode(a, b));
+  renderCount($("nodes"), shownNodes.length, view.nodes.size);
+
+  const update = (row, {node, level, text}) => {
+    const [sign, , count, why] = row.children;
+    setClass(sign, signClass(level));
+    setText(count, `${counts.get(node) ?? 0}`);
+    setHidden(why, !text);
+    setText(why, text);
+  };
+  const empty = view.nodes.size ? ["No node fits the filter."] : [];
+  renderList($("nodes"), shownNodes, {keyOf: it => it.node, make: nodeRow, update}, empty);
 }
 
-const nodeRow = it =>
+const nodeRow = ({node}) =>
   el(
     "li",
     {class: "row"},
-    el("span", {class: "sign"}),
-    el("a", {class: "name", href: path("node", it.node)}, it.node),
+    el("span"),
+    rowLink("node", node),
     el("span", {class: "count"}),
     el("p", {class: "why"}),
   );

@@ -1,105 +1,96 @@
-const EMPTY =
-  "There is no instance of any service in this cluster. This registers one for as long as its command runs:";
+/* The list of services, with a cell for each instance. */
+
+const CELLS_MAX = 500; // of one service
+const LABELS_MAX = 12; // cells of one service that have their names beside them
+const LABELLED_CLUSTER_MAX = 100; // instances of a cluster whose cells have names
+const NO_SERVICES = [
+  "There is no instance of any service in this cluster. This registers one for as long as its command runs:",
+  "discoctl run site --port 8080 -- python3 -m http.server 8080",
+];
+
+let shownServices = []; // in the order of their rows
+
 function renderServices(services, at) {
-  const shown = [];
-  for (const service of services) {
-    service.fitting = words.length
-      ? [...service.items.values()].filter(it => fits(it, view.state(it))).length
-      : service.items.size;
-    if (service.fitting || !words.length || fits({service: service.name, id: "", node: ""}))
-      shown.push(service);
-  }
-  shown.sort((a, b) => b.verdict.level - a.verdict.level);
-  set(
-    $("h-services").children[0],
-    words.length ? `${shown.length} of ${services.length}` : `${services.length}`,
+  const section = $("services");
+  shownServices = filterServices(services, words).sort(
+    ({verdict: a}, {verdict: b}) => b.level - a.level || !b.usable - !a.usable,
   );
-  // Each row is a grid of its own, so that rows out of sight cost no layout. This aligns their columns.
-  $("services").style.setProperty(
-    "--longest-name",
-    `${shown.reduce((most, it) => Math.max(most, it.name.length), 0) + 1}ch`,
-  );
-  list(
-    $("services"),
-    shown,
-    it => it.name,
-    serviceRow,
-    (row, it) => {
-      if (it.drawn === row) return;
-      it.drawn = row;
-      const {verdict} = it,
-        [sign, link, count, cells, why] = row.children;
-      look(row, `row l${verdict.level}`);
-      look(sign, `sign l${verdict.level}`);
-      set(
-        count,
-        verdict.usable === verdict.expected
-          ? `${verdict.total}`
-          : `${verdict.usable}/${verdict.expected}`,
-      );
-      count.title = `${verdict.usable} usable of ${verdict.expected}`;
-      link.setAttribute(
-        "aria-label",
-        `${it.name}, ${verdict.usable} of ${verdict.expected} usable`,
-      );
-      renderCells(cells, it);
-      const parts = verdict.level ? because(verdict, at) : [];
-      hide(why, !parts.length);
-      why.replaceChildren(
-        ...parts.flatMap(([who, text], i) => [i ? "; " : "", el("b", {}, who), text]),
-      );
-    },
-    services.length
-      ? ["No service, instance or node fits the filter."]
-      : [EMPTY, "discoctl run site --port 8080 -- python3 -m http.server 8080"],
-  );
+  renderCount(section, shownServices.length, services.length);
+  // Each row is a grid of its own, so that rows out of sight cost no layout. This aligns them.
+  const longest = shownServices.reduce((most, it) => Math.max(most, it.name.length), 0);
+  section.style.setProperty("--longest-name", `${longest + 1}ch`);
+
+  const hasRoom = sum(services, it => it.verdict.total) <= LABELLED_CLUSTER_MAX;
+  const update = (row, {name, verdict}) => {
+    if (row.verdict === verdict && row.words === words && row.hasRoom === hasRoom) return;
+    Object.assign(row, {verdict, words, hasRoom});
+    updateServiceRow(row, name, at);
+  };
+  const empty = services.length
+    ? ["No service, instance or node fits the filter."]
+    : view.isPast
+      ? []
+      : NO_SERVICES;
+  renderList(section, shownServices, {keyOf: it => it.name, make: serviceRow, update}, empty);
 }
 
-const serviceRow = it =>
+const serviceRow = ({name}) =>
   el(
     "li",
-    {class: "row"},
-    el("span", {class: "sign"}),
-    el("a", {class: "name", href: path("service", it.name)}, it.name),
+    {},
+    el("span"),
+    rowLink("service", name),
     el("span", {class: "count"}),
-    el("div", {class: "cells"}),
+    el("div"),
     el("p", {class: "why"}),
   );
 
-function renderCells(parent, service) {
-  let items = [...service.items.values()].map(it => ({it, state: view.state(it)}));
-  for (const event of service.lost.values()) items.push({it: event.before, state: "lost", event});
-  const node = byName(each => each.it.node),
-    id = byName(each => each.it.id);
-  if (items.length > CELLS_MAX)
-    items.sort((a, b) => (a.state === "passing") - (b.state === "passing"));
-  const rest = items.length - CELLS_MAX;
-  items = items.slice(0, CELLS_MAX).sort((a, b) => node(a, b) || id(a, b));
-  const few = roomy && items.length <= 12;
-  look(parent, few ? "cells few" : items.length > 60 ? "cells many" : "cells");
-  if (rest > 0) items.push({rest});
-  sync(
-    parent,
-    items,
-    each => (each.rest ? "" : idOf(each.it)),
-    each =>
-      each.rest
-        ? el("span", {class: "rest"})
-        : el("a", {class: "cell", tabindex: "-1", href: pathOf(each.it)}),
-    (cell, each) => {
-      if (each.rest) {
-        set(cell, `and ${plural(each.rest, "more", "more")}`);
-        return;
-      }
-      const names = `cell ${each.state}${fits(each.it, each.state) ? "" : " dim"}`;
-      const label = few ? `${each.it.node}${each.it.port === null ? "" : `:${each.it.port}`}` : "";
-      if (cell.className !== names || cell.label !== label) {
-        cell.className = names;
-        cell.setAttribute("aria-label", `${label || each.it.node} ${each.it.id}: ${each.state}`);
-        if (label !== (cell.label ?? "")) cell.textContent = label;
-        cell.label = label;
-      }
-      cell.each = each;
-    },
-  );
+function updateServiceRow(row, name, at) {
+  const {verdict, hasRoom} = row;
+  const {level, usable, cells} = verdict;
+  const [sign, link, count, cellList, why] = row.children;
+  setClass(row, `row ${LEVEL_CLASS[level]}`);
+  setClass(sign, signClass(level));
+  setText(count, usable === cells.length ? `${usable}` : `${usable}/${cells.length}`);
+  count.title = `${usable} usable of ${cells.length}`;
+  link.setAttribute("aria-label", `${name}, ${usable} of ${cells.length} usable`);
+  renderCells(cellList, cells, hasRoom && cells.length <= LABELS_MAX);
+
+  const parts = because(verdict, at).flatMap(([who, text], i) => [
+    i > 0 && "; ",
+    el("b", {}, who),
+    text,
+  ]);
+  const line = el("p", {class: "why"}, ...parts);
+  line.hidden = !parts.length;
+  adjust(why, line);
+}
+
+function renderCells(parent, all, isLabelled) {
+  const [byNode, byId] = [byName(cell => cell.it.node), byName(cell => cell.it.id)];
+  const rest = all.length - CELLS_MAX;
+  const rank = cell => !cellFits(cell, words) * 2 + (cell.state === "passing");
+  const cells = rest > 0 ? all.toSorted((a, b) => rank(a) - rank(b)).slice(0, CELLS_MAX) : [...all];
+  cells.sort((a, b) => byNode(a, b) || byId(a, b));
+  setClass(parent, isLabelled ? "cells few" : cells.length > 60 ? "cells many" : "cells");
+  sync(parent, rest > 0 ? [...cells, null] : cells, {
+    keyOf: cell => cell && idOf(cell.it),
+    make: cell =>
+      cell ? el("a", {tabindex: "-1", href: pathOf(cell.it)}) : el("span", {class: "rest"}),
+    update: (element, cell) =>
+      cell
+        ? updateCell(element, cell, isLabelled)
+        : setText(element, `and ${plural(rest, "more", "more")}`),
+  });
+}
+
+function updateCell(element, cell, isLabelled) {
+  const {it, state} = cell;
+  const look = `cell ${state}${cellFits(cell, words) ? "" : " dim"}`;
+  const label = isLabelled ? `${it.node}${it.port === null ? "" : `:${it.port}`}` : "";
+  element.cell = cell; // for the tip
+  if (element.look === look && element.label === label) return;
+  Object.assign(element, {look, label, className: look});
+  element.setAttribute("aria-label", `${label || it.node} ${it.id}: ${state}`);
+  setText(element, label);
 }

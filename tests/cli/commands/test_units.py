@@ -354,6 +354,7 @@ def test_the_wheel_has_them(tmp_path: Path) -> None:
         files = set(archive.namelist())
     units_in_it = {Path(name).name for name in files if name.startswith("discoagent/units/")}
     data = [*ROOT.glob("discoagent/cli/*.toml"), *ROOT.glob("discoagent/cli/schemas/*.json")]
+    data += ROOT.glob("discoagent/doors/dashboard/*")
     assert units_in_it == {path.name for path in UNITS.iterdir() if path.is_file()}
     assert {str(path.relative_to(ROOT)) for path in data} <= files
     in_zip = (
