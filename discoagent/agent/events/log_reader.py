@@ -15,12 +15,16 @@ incarnation knew.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
 from typing import NamedTuple
+
+import msgpack
 
 from discoagent.agent.local_api.queries import Name
 from discoagent.api.rules import Target
 from discoagent.core.effects import EntryEvent, EventKind
 from discoagent.core.entry import UNKNOWN, Entry, Kind
+from discoagent.core.limits import NUMBER_MAX
 from discoagent.store.database import DAY_MS, Chunk, Reading, StoredLog
 from discoagent.store.rows import LoggedEvent, StoredIncarnation, unpack_checkpoint
 
@@ -59,16 +63,22 @@ class Wanted(NamedTuple):
         )
 
     @property
+    def is_narrow(self) -> bool:
+        """True for one id or one service."""
+        return self.id is not None or len(self.services) == 1
+
+    @property
     def needle(self) -> bytes:
-        """Bytes that occur in each of their events."""
+        """Bytes that occur in each of their events: a name, packed with its length."""
         names = (self.id, self.node, *(self.services if len(self.services) == 1 else ()))
-        return next((name.encode() for name in names if name is not None), b"")
+        return next((msgpack.packb(name) for name in names if name is not None), b"")
 
 
 class CurrentState(NamedTuple):
     """The current entries, and the latest events of this incarnation.
 
-    `incarnations` ends with the current one. Events before `since_ms` are not returned.
+    `shown` may lack what is not asked for. `incarnations` ends with the current one. Events before
+    `since_ms` are not returned.
     """
 
     incarnations: Sequence[StoredIncarnation]
@@ -92,6 +102,14 @@ class History(NamedTuple):
 
     events: list[LoggedEvent]
     begins_ms: int
+
+
+class _Search(NamedTuple):
+    """The requested events between two numbers."""
+
+    after: int
+    upto: int
+    events: list[LoggedEvent]
 
 
 class Coverage:
@@ -119,6 +137,7 @@ class Coverage:
             pieces.append(Chunk(tail[0].number, tail[-1].number, min(seen), max(seen)))
         else:
             self.disk_ends = life.number
+        self.pieces = pieces
         for piece in reversed(pieces):
             if piece.first <= self.low <= piece.last:
                 self.low, self.low_ms = piece.first - 1, piece.earliest
@@ -162,6 +181,7 @@ class LogReader:
         nothing = StoredLog([], [])
         self._spans = [Coverage(it, logs.get(it.incarnation, nothing), None) for it in former]
         self._spans.append(Coverage(present, logs.get(present.incarnation, nothing), current))
+        self._searched: dict[tuple[Coverage, Wanted], _Search] = {}
 
     # -- past states
 
@@ -211,7 +231,7 @@ class LogReader:
 
     def _state(self, span: Coverage, number: int, wanted: Wanted) -> State:
         """Return the state after an event of an incarnation."""
-        origin, shown = self._known_state(span, number)
+        origin, shown = self._known_state(span, number, wanted)
         state = {(node, entry.key): entry for node, entry in shown if wanted.fits(node, entry)}
         if number >= origin:
             for each in self._events(span, origin, number, wanted):
@@ -221,10 +241,14 @@ class LogReader:
                 _undo(state, each.event)
         return state
 
-    def _known_state(self, span: Coverage, number: int) -> tuple[int, Iterable[tuple[str, Entry]]]:
+    def _known_state(
+        self, span: Coverage, number: int, wanted: Wanted
+    ) -> tuple[int, Iterable[tuple[str, Entry]]]:
         """Return the number of an event near this one, and the entries after it."""
         assert span.anchor is not None
         life, near = span.life.incarnation, span.checkpoint_near(number)
+        if span.current is not None and wanted.is_narrow:
+            near = None  # a search of the events is quicker than unpacking the whole catalog
         if near is not None and (packed := self._store.checkpoint(life, near)) is not None:
             return near, unpack_checkpoint(packed)
         if span.current is not None:
@@ -235,7 +259,18 @@ class LogReader:
     def _events(
         self, span: Coverage, after: int, upto: int, wanted: Wanted
     ) -> Iterator[LoggedEvent]:
-        """Yield the requested events between two numbers."""
+        """Return the requested events between two numbers. Few instances are searched only once."""
+        if not wanted.is_narrow:
+            return self._read_events(span, after, upto, wanted)
+        searched = self._searched.get((span, wanted))
+        if searched is None or not searched.after <= after <= upto <= searched.upto:
+            events = list(self._read_events(span, after, upto, wanted))
+            searched = self._searched[span, wanted] = _Search(after, upto, events)
+        return (it for it in searched.events if after < it.number <= upto)
+
+    def _read_events(
+        self, span: Coverage, after: int, upto: int, wanted: Wanted
+    ) -> Iterator[LoggedEvent]:
         on_disk = self._store.logged(
             span.life.incarnation, after, upto=min(upto, span.disk_ends), needle=wanted.needle
         )
@@ -247,6 +282,30 @@ class LogReader:
                 yield each
 
     # -- past events
+
+    def latest(self, since_ms: int | None, limit: int | None) -> History:
+        """Return the events of all instances since a time, or at least the last `limit` of them."""
+        if limit is not None:
+            for ms in takewhile(lambda it: it > (since_ms or 0), self._times_back(limit)):
+                found = self.history(Wanted(), ms, include_existing=False)
+                if len(found.events) >= limit:
+                    return found
+        return self.history(Wanted(), since_ms, include_existing=False)
+
+    def _times_back(self, events: int) -> Iterator[int]:
+        """Yield a time since which the log has so many events, then twice as many, and so on."""
+        count, earliest = (
+            0,
+            NUMBER_MAX,
+        )  # the least so far, because the clock may have been set back
+        for span in reversed(self._spans):
+            for piece in reversed(span.pieces):
+                count += piece.last - piece.first + 1
+                earliest = min(earliest, piece.earliest)
+                if count >= events:
+                    yield earliest
+                    events = 2 * count
+            earliest = min(earliest, span.low_ms)
 
     def history(self, wanted: Wanted, since_ms: int | None, *, include_existing: bool) -> History:
         """Return the events of the requested instances, since a time or from the log's beginning.

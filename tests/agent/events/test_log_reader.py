@@ -355,6 +355,19 @@ def test_a_past_state_is_computed_from_the_nearest_checkpoint(
         assert len(read) <= (2 if is_readable else len(moments))
 
 
+def check_shortcuts(read: LogReader, since: int, moments: list[int]) -> None:
+    """The last events, and the answers about one id, are parts of the whole answers."""
+    for begin, limit in ((None, 1), (None, 7), (None, 30), (since, 5), (None, 10_000)):
+        whole = read.history(ALL, begin, include_existing=False).events
+        assert read.latest(begin, limit).events[-limit:] == whole[-limit:]
+    history = read.history(ALL, None, include_existing=True)
+    of_one = read.history(Wanted(id="1"), None, include_existing=True).events
+    assert of_one == [it for it in history.events if story([it])[0][1] == "1"]
+    for ms in moments:
+        expected = {name: it for name, it in state(read.at(ms, ALL)).items() if it.id == "1"}
+        assert state(read.at(ms, Wanted(id="1"))) == expected
+
+
 def random_story(seed: int, steps: int, directory: Path) -> None:
     """Random changes and restarts: each moment is answered as it was, or as uncertain."""
     rng = random.Random(seed)
@@ -391,6 +404,7 @@ def random_story(seed: int, steps: int, directory: Path) -> None:
         since = rng.choice(known)[0]
         latest = read.history(ALL, since, include_existing=False).events
         assert latest == [it for it in history.events if it.seen_ms >= since]
+        check_shortcuts(read, since, [ms for ms, _ in known[::5]])
         assert replayed(read.history(ALL, since, include_existing=True).events) == shown(
             world, node
         )
