@@ -14,7 +14,7 @@ import pytest
 
 from discoagent.agent.health import command as commands
 from discoagent.agent.health import spawning
-from discoagent.agent.health.command import FLOOD_PAUSE, _Pipe
+from discoagent.agent.health.command import PAUSE_MAX, _Pipe
 from discoagent.agent.health.exec_check import NOBODY_S_GROUP, Running, Users, may_run_as
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.agent.health.state import UNKNOWN, CheckOutcome
@@ -223,14 +223,12 @@ def test_one_that_ignores_signals() -> None:
 
 
 def test_one_that_floods() -> None:
-    """The command blocks, the agent does not: it stores the first KiB, and spends little time."""
-    began = time.process_time()
-    outcome = outcome_of("yes", "0123456789", hangs_after="0123456789", hangs_for=0.5)
+    """The command is killed at the limit. The agent stores the first KiB."""
+    outcome = outcome_of("yes", "0123456789")
 
     assert outcome.state == "critical"
-    assert outcome.output.startswith("not completed within 10 s 0123456789")
+    assert outcome.output.startswith("printed more than 64 MiB 0123456789")
     assert len(outcome.output) < 1_200
-    assert time.process_time() - began < 0.25
 
 
 def test_a_pipe_that_is_closed_during_its_pause_is_not_read_again(
@@ -243,15 +241,15 @@ def test_a_pipe_that_is_closed_during_its_pause_is_not_read_again(
         pipe = _Pipe(asyncio.get_running_loop(), os.fdopen(reading, "rb"), 1, lambda: None)
         pipe.read()
         pipe.close()
-        await skip(FLOOD_PAUSE)
+        await skip(PAUSE_MAX)
 
     asyncio.run(story())
     assert caplog.messages == []
 
 
 def test_much_output_and_a_good_end() -> None:
-    """More than a pipe holds is read to the end."""
-    outcome = sh("head -c 300000 /dev/zero | tr '\\0' x; exit 0")
+    """With the longest pause after each read, this would outlast the timeout."""
+    outcome = sh("head -c 20000000 /dev/zero | tr '\\0' x; exit 0")
 
     assert outcome.state == "passing"
     assert len(outcome.output) == 1_024
