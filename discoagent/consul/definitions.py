@@ -14,6 +14,7 @@ from discoagent.consul.fields import Fields, is_empty
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model.check import CRITICAL, WORDS, Check
 
+LISTED_CHECKS_MAX = 4 * check_rules.CHECKS_MAX  # in one definition, where ids may repeat
 SERVICE_KEYS = frozenset(
     {
         *("name", "id", "tags", "address", "port", "meta", "check", "checks"),
@@ -176,6 +177,8 @@ def _checks_of(
 ) -> tuple[Check, ...]:
     """Return the checks within a service. Of two with the same id the last one counts."""
     values = [*service.objects("Check"), *service.objects("Checks")]
+    if len(values) > LISTED_CHECKS_MAX:  # before the work of parsing them
+        rules.refuse("Checks", f"at most {check_rules.CHECKS_MAX}", len(values))
     checks = {}
     for number, value in enumerate(values, 1):
         fields = Fields(value, EXEC_KEYS if allow_exec else CHECK_KEYS, "Check")

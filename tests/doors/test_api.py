@@ -44,6 +44,9 @@ def test_the_json_is_that_of_discoctl(host: Host) -> None:
         assert host.door.ask("/v1/why/a").json["state"] == "alive"
         assert host.door.ask("/v1/why/web/web-80@a").json[-1]["kind"] == "added"
         assert host.door.ask("/v1/history?id=web/web-81&since=1h").json[-1]["cause"] == "maint"
+        events = host.door.ask("/v1/history").json
+        assert host.door.ask("/v1/history?limit=2").json == events[-2:] != events
+        assert host.door.ask("/v1/history?limit=0").json["error"]["field"] == "limit"
         web.close()
     assert host.door.ask("/v1/instances?service=web&all&at=-1h").status == 200
 

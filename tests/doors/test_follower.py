@@ -144,7 +144,7 @@ def test_the_state_of_a_node(tmp_path: object) -> None:
             assert cluster["b"].stop() == 0
             await until(lambda: follower.instances()[0].state == "restarting")
             assert follower.instances()[0].usable
-            assert follower.services()[0]["states"] == {"restarting": 1}
+            assert next(follower.services())["states"] == {"restarting": 1}
             assert follower.service_index("web") == index
 
         with cluster["b"].raw() as raw:

@@ -7,11 +7,12 @@ from types import SimpleNamespace
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
+from discoagent.doors import turns
 from discoagent.doors.follower import Follower
-from discoagent.doors.http import answers, whole_lists
+from discoagent.doors.http import whole_lists
 from discoagent.doors.http.answers import Query
 from discoagent.doors.http.api import Api
-from discoagent.doors.http.consul.health import STATES, Health
+from discoagent.doors.http.consul.health import RARE, STATES, Health
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.whole_lists import WholeList, WholeLists
 from discoagent.model.instance import (
@@ -135,7 +136,7 @@ CHANGES = [*[change_an_instance] * 8, *[change_a_node] * 5, remove_some, rename_
 def test_kept_texts_equal_new_ones_under_random_changes(room, monkeypatch):
     """Changes also come while a list is made, and some requests are cancelled half way."""
     monkeypatch.setattr(whole_lists, "LISTS_BYTES_MAX", room)
-    monkeypatch.setattr(answers, "TURN_SECONDS", -1)
+    monkeypatch.setattr(turns, "TURN_SECONDS", -1)
     chance, door, seen = random.Random(room), Door(), set()
 
     async def run():
@@ -150,6 +151,9 @@ def test_kept_texts_equal_new_ones_under_random_changes(room, monkeypatch):
                 kept = await door.get(asked)
                 assert kept == await door.get(asked + TWINS[asked]), asked
                 seen.add(kept)
+            for state in RARE:  # a filter reads these from the kept list, too
+                selected = await door.get(f"health/state/any?filter=Status=={state}")
+                assert await door.get(f"health/state/{state}") == selected
             await asyncio.wait([under_way])
             assert 0 <= door.lists.size <= room
 
@@ -168,7 +172,7 @@ async def test_a_selection_is_not_answered_with_the_whole_list(asked):
 
 
 async def test_only_what_has_changed_is_encoded_and_only_once(monkeypatch):
-    monkeypatch.setattr(answers, "TURN_SECONDS", -1)
+    monkeypatch.setattr(turns, "TURN_SECONDS", -1)
     door, made = Door(), []
     listed = WholeList(door.lists, lambda it: made.append(it.name) or b"1")
     for key in (("web", "1", "a"), ("web", "2", "b"), ("db", "1", "a")):

@@ -41,7 +41,7 @@ QUICK = {
     "cli.app:main": "cli.completion",
     "cli.command:completes": "cli.completion",
     "cli.commands.broadcast.command:broadcast": "cli.commands.broadcast.payload",
-    "cli.commands.export:dashboard": "doors.page",
+    "cli.commands.export:_page": "doors.page",
 }
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from discoagent import Check, Disco
+from tests.doors.door import ask
 from tests.processes import Running
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
@@ -80,3 +81,16 @@ def test_a_greeting_says_that_routing_ids_may_have_a_suffix(code_of):
 def test_the_aliases_of_its_reference(code_of):
     for code in code_of(PREVIOUS), TODAY:
         assert code.run([sys.executable, "-P", "-c", ALIASES]).split() == ["True", "True"]
+
+
+def test_its_agent_lacks_the_arguments_only_and_limit(code_of):
+    with Site() as site:
+        (host,) = site.cluster(code_of(PREVIOUS))
+        with Disco(host.socket, timeout=DEADLINE) as disco:
+            for port in (1, 2, 3):
+                disco.register("Web", id=f"w{port}", port=port, static=True)
+
+            assert disco._resolver.of_host(("web",), fresh=True).services == {"Web"}
+        events = ask(host.door(TODAY, "discoagent-http"), "/v1/history?limit=2").json
+        assert [it["instance"]["port"] for it in events] == [2, 3]
+        assert '"kind":"added"' in TODAY.discoctl(host, "dashboard", "--out", "-")

@@ -16,10 +16,12 @@ from discoagent.cli.command import (
     finish,
     subcommand,
     usual_timeout,
+    whole_number,
 )
 from discoagent.cli.commands.find import list_command
 from discoagent.cli.output import Printer
 from discoagent.cli.views import When, check_line, owner, plain, span
+from discoagent.client import calls, long_lists
 from discoagent.errors import DiscoError, NoInstance
 from discoagent.model.instance import DRAINING, KEPT_REASON, MAINT, Event, Instance, JsonView
 from discoagent.system.hints import as_argument, kept_hint
@@ -54,11 +56,13 @@ _AGO = re.compile(r"-\.?\d")
     shell_complete=completes("services"),
     help="In place of ID: all present and former instances of this service.",
 )
+@click.option("--limit", type=whole_number(1), metavar="N", help="Only the last N events.")
 def history(
     options: GlobalOptions,
     id: str | None,  # noqa: A002
     since: float | None,
     service: str | None,
+    limit: int | None,
 ) -> int:
     """List past events of one instance, of a service, or of all.
 
@@ -79,8 +83,8 @@ def history(
     options.timeout = options.timeout or usual_timeout(HISTORY_TIMEOUT)
     printer = options.printer()
     with options.disco() as disco:
-        events = disco.history(id, since=since, service=service)
-        printer.events(events)
+        call = long_lists.lazily(calls.history(id, since=since, service=service), limit)
+        printer.events(disco._pool.ask(call))  # noqa: SLF001 - not for the users of the library
         if id is not None:
             _name_others(printer, disco, id)
         return finish(printer, disco)

@@ -1,21 +1,16 @@
 """The instances of one name, found by tag or by id without reading the others. Pure."""
 
-from array import array
 from bisect import bisect_left
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, lru_cache
 
 from discoagent.doors.dns.hosts import Entry, Hosts, Version
+from discoagent.doors.tags import Tags
 from discoagent.model.instance import OVERLAID_STATES, USABLE_STATES, packed_contact
 from discoagent.model.rows import BODY, ID, OVERLAY, Row
 
 WEIGHT_MAX = 65_535
 FEW = 8  # instances; their records are quickly made again, and would take much memory for each
-
-_PLACE_BITS = 24
-_PLACE_MASK = (1 << _PLACE_BITS) - 1
-_HASH_MASK = (1 << 64 - _PLACE_BITS) - 1
 
 Unpack = Callable[[Row], Entry]
 
@@ -34,16 +29,15 @@ def _entry(overlay: str, body: bytes) -> Entry:
 
 
 class _Usable:
-    """The usable instances with a tag, unpacked for each iteration, so that nothing holds them."""
+    """The usable instances among rows, unpacked for each iteration, so that nothing holds them."""
 
-    __slots__ = ("_rows", "_tag", "_unpack")
+    __slots__ = ("_rows", "_unpack")
 
-    def __init__(self, rows: Sequence[Row], unpack: Unpack, tag: str | None) -> None:
-        self._rows, self._unpack, self._tag = rows, unpack, tag
+    def __init__(self, rows: Sequence[Row], unpack: Unpack) -> None:
+        self._rows, self._unpack = rows, unpack
 
     def __iter__(self) -> Iterator[Entry]:
-        tag, entries = self._tag, map(self._unpack, self._rows)
-        return (it for it in entries if it.usable and (tag is None or _has(it, tag)))
+        return (it for it in map(self._unpack, self._rows) if it.usable)
 
 
 class Service:
@@ -61,10 +55,10 @@ class Service:
         """Return the usable instances with a tag, or all of them; None if no instance has it."""
         if (hosts := self._hosts.get(tag)) is not None:
             return hosts
-        rows = self._rows if tag is None else self._candidates(tag)
-        if tag is not None and not any(_has(self._unpack(it), tag) for it in rows):
+        rows = self._rows if tag is None else [self._rows[it] for it in self._tags.places(tag)]
+        if tag is not None and not rows:
             return None
-        hosts = Hosts(_Usable(rows, self._unpack, tag), version=self.version)
+        hosts = Hosts(_Usable(rows, self._unpack), version=self.version)
         if tag is None or len(rows) > FEW:
             self._hosts[tag] = hosts
         return hosts
@@ -74,41 +68,22 @@ class Service:
         begin = bisect_left(self._rows, name, key=_id)
         end = bisect_left(self._rows, f"{name}\0", begin, key=_id)
         if end - begin <= FEW:
-            return (
-                Hosts(_Usable(self._rows[begin:end], self._unpack, None)) if end > begin else None
-            )
+            return Hosts(_Usable(self._rows[begin:end], self._unpack)) if end > begin else None
         if begin not in self._shared_ids:  # each node may have an instance with this id
-            self._shared_ids[begin] = Hosts(_Usable(self._rows[begin:end], self._unpack, None))
+            self._shared_ids[begin] = Hosts(_Usable(self._rows[begin:end], self._unpack))
         return self._shared_ids[begin]
 
     def has_longer_tag(self, end: str) -> bool:
         """Return whether a tag has a dot, and these labels behind it."""
-        return f".{end}\n" in self._tags[1] and "\n" not in end
+        return self._tags.has_longer(end)
 
     def has_longer_id(self, end: str) -> bool:
         """Return whether an id has a dot, and these labels behind it."""
         return f".{end}\n" in self._id_ends and "\n" not in end
 
-    def _candidates(self, tag: str) -> list[Row]:
-        """Return the rows with a tag that has the same hash."""
-        index, least = self._tags[0], _hashed(tag)
-        found = index[bisect_left(index, least) : bisect_left(index, least + _PLACE_MASK)]
-        return [self._rows[it & _PLACE_MASK] for it in found]
-
     @cached_property
-    def _tags(self) -> tuple["array[int]", str]:
-        """The hash of each tag with the place of its row, sorted; and the ends of the tags.
-
-        In a dict, a tag that only one instance has would take a third as much as that instance.
-        """
-        places: defaultdict[str, list[int]] = defaultdict(list)
-        for place, entry in enumerate(map(self._unpack, self._rows)):
-            for tag in entry.tags:
-                places[tag].append(place)
-        index: list[int] = []
-        for tag, found in places.items():
-            index += map(_hashed(tag.lower()).__or__, found)
-        return array("Q", sorted(index)), _ends(map(str.lower, places))
+    def _tags(self) -> Tags:
+        return Tags(self._unpack(it).tags for it in self._rows)
 
     @cached_property
     def _id_ends(self) -> str:
@@ -123,14 +98,6 @@ class Service:
 def _id(row: Row) -> str:
     name: str = row[ID]
     return name.lower()
-
-
-def _has(entry: Entry, tag: str) -> bool:
-    return tag in entry.tags or tag in map(str.lower, entry.tags)
-
-
-def _hashed(tag: str) -> int:
-    return (hash(tag) & _HASH_MASK) << _PLACE_BITS
 
 
 def _ends(words: Iterable[str]) -> str:

@@ -13,6 +13,7 @@ from discoagent.client import prometheus
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query
 from discoagent.doors.http.metrics import DatacenterSource
+from discoagent.doors.turns import in_turns
 from discoagent.errors import AgentUnavailable
 
 
@@ -36,8 +37,9 @@ class ClusterMetrics:
         if not follower.status["ready"]:
             raise AgentUnavailable("the agent is not ready; it may not know all services yet")
         datacenters = await self._datacenters.fetch()
-        families = [*prometheus.of_cluster(follower.services(), follower.members, expected)]
+        services = [it async for it in in_turns(follower.services())]
+        families = [*prometheus.of_cluster(services, follower.members, expected)]
         if datacenters:
             families += prometheus.of_datacenters(datacenters)
-        text = prometheus.exposition(families)
+        text = "".join([it async for it in in_turns(prometheus.exposition_lines(families))])
         return web.Response(body=text.encode(), headers={"Content-Type": prometheus.TEXT_TYPE})

@@ -2,14 +2,15 @@
 
 import re
 import secrets
-from collections import OrderedDict, defaultdict
-from collections.abc import Container, Iterator
+from collections import OrderedDict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 
 from discoagent import endpoints
 from discoagent.doors.dns.forms import readings, service_of
 from discoagent.doors.dns.service import entry_of
+from discoagent.doors.tags import Tags
 from discoagent.doors.weights import endpoint_weights
 from discoagent.doors.xds import limits, messages
 from discoagent.doors.xds.messages import Address
@@ -17,7 +18,11 @@ from discoagent.doors.xds.retention import Retention
 from discoagent.model.rows import ID, NAME, NODE, Row
 
 _ENDING = re.compile(r"(?:\.service\.(?:disco\.internal|consul)\.?)?(?::[0-9]+)?\Z")
-_LIST_BYTES, _ENDPOINT_BYTES = 1_200, 500  # estimates of the memory of a cached service
+_LIST_BYTES, _ENDPOINT_BYTES, _ROW_BYTES = (
+    1_200,
+    500,
+    16,
+)  # estimates of the memory of a cached service
 # A name is split only so near to its ends. No native service name has more than 64 labels.
 _TAG_LABELS, _SERVICE_LABELS = 8, 64
 
@@ -62,53 +67,74 @@ def meanings(name: str) -> Iterator[tuple[str | None, str]]:
         yield tag, service_of(service.encode().decode("latin-1"))  # it expects the bytes of a query
 
 
+class _Instances:
+    """Some instances of a service, found by tag. All have the tag None."""
+
+    def __init__(self, rows: list[Row]) -> None:
+        self._rows = rows
+
+    def tagged(self, tag: str | None) -> list[Row]:
+        return self._rows if tag is None else [self._rows[it] for it in self._tags.places(tag)]
+
+    @cached_property
+    def _tags(self) -> Tags:
+        return Tags(entry_of(it).tags for it in self._rows)
+
+    @property
+    def memory(self) -> int:
+        return _ROW_BYTES * len(self._rows) + len(self.__dict__.get("_tags", ()))
+
+
 class _Service:
-    """The instances of a service by tag, until one changes. All have the tag None."""
+    """The endpoints of a service for the tags that were asked for, until an instance changes."""
 
     def __init__(self, name: str, instances: Retention, previous: "_Service | None") -> None:
         self.is_outdated = False
         self._own_node = instances.node
-        self._remote_tags: set[str | None] = set()
-        self._weights: dict[str | None, list[tuple[Address, int]]] = {}
-        self._left_out: defaultdict[str | None, list[tuple[str, str]]] = defaultdict(list)
+        self._listed = _Instances(instances.rows(name))
+        self._lost = _Instances(instances.lost_rows(name))
         self._lists: dict[str | None, EndpointList] = {}
-        for row in instances.rows(name):
-            self._add(row)
-        # Calls to a lost host may hang, so its instances only fill lists that would be empty.
-        served = {tag for tag, weights in self._weights.items() if weights}
-        for row in instances.lost_rows(name):
-            self._add(row, skipped_tags=served)
+        self._lists_memory = 0
         earlier = previous.hostnames if previous else {}
         self.hostnames: dict[str | None, dict[Address, str]] = {
-            tag: earlier[tag] for tag in earlier.keys() & self._weights.keys()
+            tag: it
+            for tag, it in earlier.items()
+            if it and (self._listed.tagged(tag) or self._lost.tagged(tag))
         }
-        sizes = (*map(len, self._weights.values()), *map(len, self._left_out.values()))
-        self.memory = sum(_LIST_BYTES + _ENDPOINT_BYTES * it for it in sizes)
 
-    def _add(self, row: Row, skipped_tags: Container[str | None] = ()) -> None:
-        usable, address, port, weight, tags, _ = entry_of(row)
-        host = _ip_address(address)
-        for tag in (None, *map(str.lower, tags)):
-            weights = self._weights.setdefault(tag, [])  # the tag exists, also if none is usable
-            if not usable or port is None or tag in skipped_tags:
-                continue
-            if host is None:
-                self._left_out[tag].append((f"{row[NAME]}/{row[ID]}@{row[NODE]}", address))
-            else:
-                weights.append(((host, port), weight))
-                if row[NODE] != self._own_node:
-                    self._remote_tags.add(tag)
+    @property
+    def memory(self) -> int:
+        """An estimate, which grows with each tag that is asked for."""
+        return _LIST_BYTES + self._listed.memory + self._lost.memory + self._lists_memory
 
     def tagged(self, tag: str | None) -> EndpointList | None:
-        """Return the endpoints with a tag; None if no instance has it."""
-        if tag not in self._lists and tag in self._weights:
-            self._lists[tag] = EndpointList(
-                endpoint_weights(self._weights[tag]),
-                tuple(self._left_out.get(tag, ())),
-                tag in self._remote_tags,
-                self.hostnames.setdefault(tag, {}),
-            )
-        return self._lists.get(tag)
+        """Return the endpoints with a tag; None if no instance has it, usable or not."""
+        if tag not in self._lists:
+            listed, lost = self._listed.tagged(tag), self._lost.tagged(tag)
+            if not listed and not lost:
+                return None
+            found = self._list(listed)
+            # Calls to a lost host may hang, so its instances only fill lists that would be empty.
+            if lost and not found.weights:
+                found = self._list(listed + lost)
+            found.hostnames = self.hostnames.setdefault(tag, {})
+            self._lists[tag] = found
+            size = len(found.weights) + len(found.left_out)
+            self._lists_memory += _LIST_BYTES + _ENDPOINT_BYTES * size
+        return self._lists[tag]
+
+    def _list(self, rows: list[Row]) -> EndpointList:
+        weights, left_out, has_remote = [], [], False
+        for row in rows:
+            usable, address, port, weight, _, _ = entry_of(row)
+            if not usable or port is None:
+                continue
+            if (host := _ip_address(address)) is None:
+                left_out.append((f"{row[NAME]}/{row[ID]}@{row[NODE]}", address))
+            else:
+                weights.append(((host, port), weight))
+                has_remote |= row[NODE] != self._own_node
+        return EndpointList(endpoint_weights(weights), tuple(left_out), has_remote)
 
 
 @lru_cache(maxsize=20_000)
@@ -151,22 +177,24 @@ class Catalog:
 
     def find(self, name: str) -> EndpointList:
         """Return the endpoints of a name, or `NO_SERVICE` itself."""
-        for tag, candidate in meanings(name):
-            if (service := self._service(candidate)) and (found := service.tagged(tag)) is not None:
+        for tag, service in meanings(name):
+            if (found := self._tagged(service, tag)) is not None:
                 return found
         return NO_SERVICE
 
-    def _service(self, name: str) -> _Service | None:
-        cached = self._cached.get(name)
-        if cached and not cached.is_outdated:
-            self._cached.move_to_end(name)
-        elif cached or self.instances.rows(name) or self.instances.lost_rows(name):
-            self._evict(name)
-            self._cached[name] = _Service(name, self.instances, cached)
-            self._memory += self._cached[name].memory
-            while self._memory > limits.CACHED_BYTES_MAX and len(self._cached) > 1:
-                self._evict(next(iter(self._cached)))
-        return self._cached.get(name)
+    def _tagged(self, name: str, tag: str | None) -> EndpointList | None:
+        service = self._cached.get(name)
+        if not service and not self.instances.rows(name) and not self.instances.lost_rows(name):
+            return None
+        self._evict(name)
+        if not service or service.is_outdated:
+            service = _Service(name, self.instances, service)
+        found = service.tagged(tag)
+        self._cached[name] = service
+        self._memory += service.memory
+        while self._memory > limits.CACHED_BYTES_MAX and len(self._cached) > 1:
+            self._evict(next(iter(self._cached)))
+        return found
 
     def _evict(self, name: str) -> None:
         if (service := self._cached.pop(name, None)) is not None:

@@ -117,8 +117,11 @@ class Dispatcher:
             stream, _ = self._due.popitem(last=False)
             session = self._sessions[stream]
             # The transport wakes a stream again when its response has been written.
-            if not stream.unsent and (response := session.next_response()) is not None:
-                stream.send(response)
+            if not stream.unsent:
+                if (response := session.next_response(end)) is not None:
+                    stream.send(response)
+                if session.is_gathering:
+                    self.wake(stream)
             self._name_reports.report(session.unreported)
             session.unreported.clear()
         if not self._due:

@@ -1,6 +1,7 @@
 """Protobuf's wire format, as far as the door needs it. Pure."""
 
 from collections.abc import Iterator
+from functools import lru_cache
 
 _VARINT, _DELIMITED = 0, 2
 _FIXED_BYTES = {1: 8, 5: 4}  # by wire type
@@ -63,6 +64,7 @@ def read_fields(data: bytes) -> Iterator[tuple[int, bytes | None]]:
         yield field, value
 
 
+@lru_cache(maxsize=4_096)  # nearly all are the numbers of fields, and small sizes
 def _varint(value: int) -> bytes:
     if value < 0x80:
         return value.to_bytes()

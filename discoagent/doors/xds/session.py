@@ -4,7 +4,9 @@ A session queues no responses. It marks the names that may have changed, and enc
 state once the client has acknowledged the last response of that type.
 """
 
+import time
 from collections.abc import Iterable
+from math import inf
 
 from discoagent.core.names import is_name
 from discoagent.doors.xds import limits, messages, versions
@@ -35,6 +37,7 @@ class _Subscription:
         self.awaited_nonce: str | None = None
         self._has_named = False
         self._by_service: dict[str, set[str]] = {}
+        self._unindexed: set[str] = set()  # not in `_by_service` until they are no longer due
 
     def subscribe(self, request: Request, added: Iterable[str], removed: Iterable[str]) -> None:
         """Apply a request, which adds and removes these names."""
@@ -46,14 +49,17 @@ class _Subscription:
             self.all_sent = None
         for name in removed:
             self._remove(name)
-        for name in sorted(added):
-            self.sent[name] = self.due[name] = None
-            for _, service in meanings(name):
-                self._by_service.setdefault(service, set()).add(name)
+        new = dict.fromkeys(sorted(added))
+        self.sent.update(new)
+        self.due.update(new)
+        self._unindexed.update(new)
 
     def _remove(self, name: str) -> None:
         del self.sent[name]
         self.due.pop(name, None)
+        if name in self._unindexed:
+            self._unindexed.remove(name)
+            return
         for service in {it for _, it in meanings(name)}:
             self._by_service[service].remove(name)
             if not self._by_service[service]:
@@ -64,9 +70,17 @@ class _Subscription:
         for service in self._by_service.keys() & services:
             self.due.update(dict.fromkeys(self._by_service[service]))
 
+    def settle(self, name: str) -> None:
+        """Record that a name is not due until its service changes."""
+        del self.due[name]
+        if name in self._unindexed:
+            self._unindexed.remove(name)
+            for _, service in meanings(name):
+                self._by_service.setdefault(service, set()).add(name)
+
     def replace(self, name: str, digest: int) -> bool:
         """Record the present resource of a due name; return whether the client lacks it."""
-        del self.due[name]
+        self.settle(name)
         before, self.sent[name] = self.sent[name], digest
         return digest != before
 
@@ -85,6 +99,10 @@ class Session:
             ENDPOINTS: self._endpoints,
         }
         self._responses = 0
+        self._gathered: dict[str, bytes] = {}  # by name: the lists of the next response
+        self._gathered_bytes = 0
+        self.is_gathering = False
+        """True if `next_response` has returned None only because its time was over."""
         self._is_c_core = False  # the client is grpcio, or another binding of that library
         self._generation = 0  # of the catalog, when all clusters were last sent
         self._remote: set[str] = set()  # the names that were sent with endpoints on other nodes
@@ -116,6 +134,7 @@ class Session:
         if subscription is self._endpoints:
             for name in removed:
                 self.troubled.pop(name, None)
+                self._gathered.pop(name, None)
             self.inherited -= removed
             self._remote -= removed
             if is_first and not self._catalog.instances.is_complete:
@@ -132,9 +151,12 @@ class Session:
         self._endpoints.due.update(dict.fromkeys(self.inherited))
         self.inherited.clear()
 
-    def next_response(self) -> bytes | None:
-        """Return a response that is due, which then counts as sent, or None."""
-        encoders = (self._due_listeners, self._due_clusters, self._due_endpoints)
+    def next_response(self, deadline: float = inf) -> bytes | None:
+        """Return a response that is due, which then counts as sent, or None.
+
+        At the monotonic `deadline` it pauses the work on a long one; see `is_gathering`.
+        """
+        encoders = (self._due_listeners, self._due_clusters, lambda: self._due_endpoints(deadline))
         for (type_url, subscription), encode in zip(self._types.items(), encoders, strict=True):
             if subscription.awaited_nonce is None and (resources := encode()) is not None:
                 self._responses += 1
@@ -189,23 +211,27 @@ class Session:
                 self._endpoints.sent[name] = self._endpoints.due[name] = None
         self._generation = self._catalog.generation
 
-    def _due_endpoints(self) -> list[bytes] | None:
+    def _due_endpoints(self, deadline: float) -> list[bytes] | None:
         """Return the lists that have changed. A client keeps those that a response lacks."""
-        resources, size = [], 0
-        for name in list(self._endpoints.due):
+        for number, name in enumerate(list(self._endpoints.due)):
+            if self._gathered_bytes >= RESPONSE_BYTES:
+                break
+            if number and time.monotonic() > deadline:
+                self.is_gathering = True
+                return None
             found = self._catalog.find(name)
             if not found.weights and name in self.inherited:
-                del self._endpoints.due[name]
+                self._endpoints.settle(name)
                 continue
             self._note_trouble(name, found)
             self.inherited.discard(name)
             (self._remote.add if found.has_remote else self._remote.discard)(name)
             encoded = found.encoded_for_c_core if self._is_c_core else found.encoded
             if self._endpoints.replace(name, hash(encoded)):
-                resources.append(messages.load_assignment(name, encoded))
-                size += len(ENDPOINTS) + len(resources[-1])
-                if size >= RESPONSE_BYTES:
-                    break
+                self._gathered[name] = messages.load_assignment(name, encoded)
+                self._gathered_bytes += len(ENDPOINTS) + len(self._gathered[name])
+        resources = list(self._gathered.values())
+        self._gathered, self._gathered_bytes, self.is_gathering = {}, 0, False
         return resources or None
 
     def _note_trouble(self, name: str, found: EndpointList) -> None:

@@ -437,3 +437,13 @@ def test_why_names_who_gave_the_reason(disco: Disco, ask: Ask) -> None:
     subprocess.run([sys.executable, "-c", other], check=True)
 
     assert re.search(rf"By: .*\b{os.getpid()}\b", ask("why", "held").out)
+
+
+@pytest.mark.parametrize("words", [(), ("web/1",), ("--service", "web"), ("--since", "1h")])
+def test_only_the_last_events(there: str, ask: Ask, words: tuple[str, ...]) -> None:
+    """With enough events, it is no gap that the log begins later."""
+    events = ask("history", *words, "-o", "json").json
+
+    last = ask("history", *words, "--limit", "2", "-o", "json")
+
+    assert (last.code, last.json, len(events)) == (0, events[-2:], 3)

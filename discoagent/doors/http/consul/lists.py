@@ -7,11 +7,12 @@ from aiohttp import web
 
 from discoagent.consul import filters
 from discoagent.consul.names import service_name
-from discoagent.doors.http.answers import InstanceTexts, Query, array, dump, in_turns
+from discoagent.doors.http.answers import InstanceTexts, Query, array, dump
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.source import Source
+from discoagent.doors.turns import in_turns, take_turns
 from discoagent.errors import InvalidRequest
 from discoagent.model.instance import Instance, Json
 
@@ -134,6 +135,7 @@ class Listing:
     async def _selected(self, name: str, query: Query) -> list[Instance]:
         source, labelled = self._source, labels_filter(query)
         tags, passing = {tag.lower() for tag in query.all("tag")}, query.flag("passing")
+        await take_turns(source.unpacking(source.spellings(name)))
         found = [it for each in source.spellings(name) for it in source.instances(each)]
         if not (passing or tags or labelled):
             return found

@@ -7,13 +7,13 @@ waits here, and then takes a new one.
 import asyncio
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 
 from aiohttp import web
 
 from discoagent.consul.names import service_name
 from discoagent.doors.follower import INDEX_STEP, Subscriber, index_of_now
-from discoagent.doors.http.answers import STALE_HEADER, Query, dump, in_turns
+from discoagent.doors.http.answers import STALE_HEADER, Query, dump
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
 from discoagent.doors.http.consul.catalog import Catalog
@@ -22,6 +22,7 @@ from discoagent.doors.http.consul.lists import named
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.remote_changes import RemoteChanges
 from discoagent.doors.remote import Remotes, Snapshot
+from discoagent.doors.turns import in_turns
 from discoagent.model.instance import Instance, Member
 
 INDEXES_MAX = 20_000  # of services and other lists; one that is forgotten gets a higher index
@@ -71,6 +72,9 @@ class _Frozen:
 
     def instances(self, service: str) -> list[Instance]:
         return self._snapshot.services[service]
+
+    def unpacking(self, services: Iterable[str]) -> Iterable[None]:
+        return ()
 
     def of_node(self, node: str) -> list[Instance]:
         return self._snapshot.nodes[node]

@@ -10,9 +10,10 @@ from collections.abc import Callable, Iterator
 
 from discoagent.consul import addresses
 from discoagent.consul.names import shown_name
-from discoagent.doors.http.answers import dump, in_turns
+from discoagent.doors.http.answers import dump
 from discoagent.doors.http.consul.blocking import Answer
 from discoagent.doors.http.consul.source import Source
+from discoagent.doors.turns import in_turns
 from discoagent.model.instance import Event, Instance
 
 

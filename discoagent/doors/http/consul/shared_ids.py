@@ -9,8 +9,8 @@ from enum import IntEnum
 from functools import partial
 from operator import itemgetter
 
-from discoagent.doors.http.answers import in_turns
 from discoagent.doors.http.registrations import ROOT, is_registered_by, owner_of
+from discoagent.doors.turns import in_turns
 from discoagent.model.instance import Instance, is_of_a_file, row_of
 from discoagent.model.rows import OWNER
 

@@ -1,6 +1,6 @@
 """What the routes of the catalog and of health read: the follower, or another datacenter."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from discoagent.doors.follower import Subscriber
@@ -30,7 +30,10 @@ class Source(Protocol):
     def instances(self, service: str) -> list[Instance]:
         """Return the instances of a service."""
 
-    def of_node(self, node: str) -> list[Instance]:
+    def unpacking(self, services: Iterable[str]) -> Iterable[None]:
+        """Prepare `instances` in steps."""
+
+    def of_node(self, node: str) -> Iterable[Instance]:
         """Return the instances of a node."""
 
     def service_index(self, name: str) -> int:
