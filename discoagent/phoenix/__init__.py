@@ -1,6 +1,6 @@
 """Presence and broadcasts over Phoenix's channel protocol, versions 1 and 2, for any web server.
 
-`manual/http.md` specifies the protocol. `adapters.phoenix` and the HTTP door serve it.
+`manual/presence.md` specifies the protocol. `adapters.phoenix` and the HTTP door serve it.
 
 frames       reads requests, and writes replies and pushes
 faults       bounded warnings about what fails on the server's side

@@ -22,7 +22,7 @@ from tests.package.building import copy_of_project
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
 
-REFERENCE, LEAVING = GUIDE.with_name("containers-reference.md"), "Let the agent leave at each stop"
+LEAVING = "Let the agent leave at each stop"
 START, UPGRADE, STOP, RESUME, REMOVE, MAKE_KEY = blocks(GUIDE, "Run the agent under Compose")
 UP, LIST = START.splitlines()
 AGENT, REPLICAS = "discoagent-agent-1", ("discoagent-web-1", "discoagent-web-2")
@@ -204,9 +204,9 @@ def upgrade_without_event(host, commands, watchers):
 @pytest.mark.parametrize("leaves", [False, True], ids=["default", "leave_on_stop"])
 def test_an_upgrade_causes_no_event_on_either_host(host, leaves):
     if leaves:
-        host.add(REFERENCE, LEAVING)
+        host.add(GUIDE, LEAVING)
     host.join_another()
-    commands = block(REFERENCE, LEAVING) if leaves else UPGRADE
+    commands = block(GUIDE, LEAVING) if leaves else UPGRADE
     upgrade_without_event(host, commands, [host.watch(), host.watch(host.seed.socket)])
 
 
@@ -228,7 +228,7 @@ def test_after_the_steps_for_a_stop_another_host_removes_the_instances(host):
 
 @only_docker
 def test_with_leave_on_stop_the_node_leaves_when_docker_stops(host):
-    host.add(REFERENCE, LEAVING)
+    host.add(GUIDE, LEAVING)
     host.join_another()
 
     assert host.removal_delay(host.engine.stop_serving) < REMOVAL_SECONDS

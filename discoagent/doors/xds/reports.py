@@ -3,7 +3,7 @@
 from discoagent.doors.xds.limits import StreamError
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
-_SEE_MANUAL = "see `discoctl manual 'xds#while-the-agent-knows-too-little'`"
+_SEE_MANUAL = "see `discoctl manual 'grpc#while-the-agent-knows-too-little'`"
 
 _streams = Troubles("streams")
 _connections = Troubles("connections")
