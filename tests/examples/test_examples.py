@@ -244,7 +244,7 @@ def test_the_documented_commands_exist() -> None:
 
 def test_the_documented_configuration_is_valid(tmp_path: Path) -> None:
     """As it stands in the manual."""
-    (text,), (service,), (policy,) = map(_toml, ("operating", "services", "security"))
+    (text, *_), (service,), (policy,) = map(_toml, ("operating", "services", "security"))
     doors = "".join(_toml("integrations"))
     file = tmp_path / "agent.toml"
     write_new(tmp_path / "cluster.key", ClusterKey.new())

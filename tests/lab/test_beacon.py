@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from discoagent.model.cluster_key import ClusterKey
-from tests.house.project import ROOT
 from tests.lab import dials
 from tests.lab.cluster import now
 from tests.lab.netlab import NetLab
 from tests.lab.test_addresses import CONFIG, KEY, Site
+from tests.lab.test_firewall import BEACON_RULES, RULES
 from tests.lab.waiting import SLACK, until, watched
 from tests.soak import in_soak
 
@@ -79,15 +79,9 @@ class Lan(Site):
         return [it for it in lines if "warning: " in it and "serving alone" not in it]
 
 
-def nft_block(page):
-    manual = (ROOT / "discoagent/manual" / page).read_text(encoding="utf-8")
-    (rules,) = re.findall(r"^```nft\n(.*?)^```", manual, re.MULTILINE | re.DOTALL)
-    return rules
-
-
 def test_init_and_the_manual_s_firewall_and_a_restart():
-    chain, end = nft_block("operating.md").split("    }\n", 1)
-    rules = f"{chain}{nft_block('joining.md')}    }}\n{end}"
+    chain, end = RULES.split("    }\n", 1)
+    rules = f"{chain}{BEACON_RULES}    }}\n{end}"
     with Lan(3) as lan:
         for host in lan.lab.hosts:
             lan.lab.run(host, ["nft", "-f", "-"], rules.replace("10.0.0.0", "10.77.0.0"))

@@ -11,7 +11,7 @@ from tests.lab.netlab import NetLab
 from tests.lab.waiting import until
 
 OPERATING = (ROOT / "discoagent/manual/operating.md").read_text(encoding="utf-8")
-(RULES,) = re.findall(r"^```nft\n(.*?)^```", OPERATING, re.MULTILINE | re.DOTALL)
+RULES, BEACON_RULES = re.findall(r"^```nft\n(.*?)^```", OPERATING, re.MULTILINE | re.DOTALL)
 RUNBOOKS = ROOT / "discoagent/manual/runbooks.md"
 CONNECT = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), 2)"
 SERVE = "import socket, time; s = socket.create_server(('', 22)); time.sleep(600)"

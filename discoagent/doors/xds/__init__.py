@@ -15,6 +15,6 @@ versions      the note for the next door in the version of a response. Pure
 protobuf      Protobuf's wire format. Pure
 limits        the bounds, and the error that ends a stream
 
-`manual/grpc.md` has the rules. The few fields are encoded here, because the generated classes of xDS
-take over 100 MiB of files and need grpcio. The tests parse all resources with those classes.
+`manual/grpc.md` has the rules. The few fields are encoded here, because the generated classes of
+xDS take over 100 MiB of files and need grpcio. The tests parse all resources with those classes.
 """
