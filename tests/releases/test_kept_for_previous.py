@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from discoagent import Check, Disco
+from tests.agent.harness import Raw
 from tests.doors.door import ask
 from tests.processes import Running
 from tests.releases.known import PREVIOUS
@@ -94,3 +95,19 @@ def test_its_agent_lacks_the_arguments_only_and_limit(code_of):
         events = ask(host.door(TODAY, "discoagent-http"), "/v1/history?limit=2").json
         assert [it["instance"]["port"] for it in events] == [2, 3]
         assert '"kind":"added"' in TODAY.discoctl(host, "dashboard", "--out", "-")
+
+
+def test_a_watch_learns_that_a_rollback_has_undone_a_pause(code_of):
+    """The previous release restores the instance without an event, so its log must not continue."""
+    with Site() as site:
+        host = site.host("a").start(TODAY)
+        host.ask("register", service="api", lifetime=["static"])
+        host.ask("change-traffic", action="pause", service="api", force=True)
+        with Raw(host.socket) as raw:
+            token = raw.watch("api").until(lambda it: it.kind == "synced").token
+        host.stop()
+
+        with Raw(host.start(code_of(PREVIOUS)).socket) as raw:
+            missed = raw.watch("api", token=token).present()
+
+        assert [it.instance.state for it in missed if it.instance] == ["passing"]
