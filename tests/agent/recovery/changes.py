@@ -44,6 +44,7 @@ class Clients:
             self._retrack: 1,
             self._untrack: 0.5,
             self._change_node: 3,
+            self._change_traffic: 2,
             self.end_process: 0.5,
         }
         self._rng.choices(list(weights), list(weights.values()))[0]()
@@ -166,6 +167,19 @@ class Clients:
 
     def _maint(self):
         self._ask_for_instance("maint", **self._maintenance())
+
+    def _change_traffic(self):
+        choice = self._rng.choice
+        action = choice(("pause", "resume", "weight", "unweight"))
+        arguments = {"action": action, "service": "web", "node": choice((None, self._agent.node))}
+        if action in ("pause", "weight"):
+            arguments |= {
+                "for_ms": choice((None, 9_000, 90_000)),
+                "force": True,
+                "in_advance": True,
+            }
+        weight = choice((2, 3)) if action == "weight" else None
+        self._ask("change-traffic", **arguments, weight=weight, wait_ms=0)
 
     def _maint_and_end(self):
         """Leave an id in maintenance without an instance, as when its application exits."""
