@@ -31,7 +31,7 @@ class RuleExchange:
     """
 
     def __init__(self, replica: Replica, rules: RuleMap) -> None:
-        self._replica, self._rules = replica, rules
+        self._replica, self.rules = replica, rules
         self._rounds = 0
         self._has_met_peer = False
         self._asked: dict[str, int] = {}  # their latest versions; empty unless we withhold
@@ -43,7 +43,7 @@ class RuleExchange:
     def change(self, rule: Rule, now: float) -> tuple[list[Rule], list[Effect]]:
         """Make an operator's change; return the rules that have changed, and the effects."""
         message = TrafficRules(Extent.SOME, 0, ((rule, rule.for_ms),))
-        changed = self._rules.merge(message, now)
+        changed = self.rules.merge(message, now)
         endpoints = tuple(endpoint for endpoint, _ in self._peers())
         return changed, [Send(endpoints, message)] if endpoints else []
 
@@ -54,7 +54,7 @@ class RuleExchange:
         if message.latest > wall_ms + traffic.AHEAD_MS_MAX:
             self._replica.counters["rules-ahead"] += 1
             return [], []
-        changed = self._rules.merge(message, now)
+        changed = self.rules.merge(message, now)
         if self._asked and message.extent is not Extent.SOME:
             self._has_answer |= message.latest >= max(self._asked.values())
         is_asked = message.extent is Extent.ASKING
@@ -65,26 +65,26 @@ class RuleExchange:
         if self._has_answer:
             self.stop_withholding()
         record = self._replica.own.record
-        if record is None or self._rules.feature in record.features:
+        if record is None or self.rules.feature in record.features:
             return None
         others = (it for it in record.features if not it.startswith(traffic.FEATURE))
-        return replace(record, features=(*others, self._rules.feature))
+        return replace(record, features=(*others, self.rules.feature))
 
     def repair(self, now: float) -> list[Effect]:
         """Run one round: send the map to those of a few peers that have another one."""
         if self._asked:  # a request or its answer may be lost
             return self._send(self._asked, Extent.ASKING, now)
-        if not self._rules.latest:
+        if not self.rules.latest:
             return []
         self._rounds += 1
         drawn = islice(self._peers(mix(name_hash(self._replica.id.node) ^ self._rounds)), DRAWN)
-        endpoints = tuple(endpoint for endpoint, it in drawn if it != self._rules.feature)
-        return [Send(endpoints, self._rules.message(Extent.ALL, now))] if endpoints else []
+        endpoints = tuple(endpoint for endpoint, it in drawn if it != self.rules.feature)
+        return [Send(endpoints, self.rules.message(Extent.ALL, now))] if endpoints else []
 
     @property
     def has_copy_at_peer(self) -> bool:
         """True if a present peer has the same map."""
-        return any(feature == self._rules.feature for _, feature in self._peers())
+        return any(feature == self.rules.feature for _, feature in self._peers())
 
     def _peers(self, start: int = 0) -> Iterator[tuple[str, str]]:
         """Yield the endpoint and the feature of each present peer whose release has rules."""
@@ -96,7 +96,7 @@ class RuleExchange:
 
     def _send(self, nodes: Iterable[str], extent: Extent, now: float) -> list[Effect]:
         endpoints = tuple(it.endpoint for it in map(self._replica.peer, nodes) if it)
-        return [Send(endpoints, self._rules.message(extent, now))] if endpoints else []
+        return [Send(endpoints, self.rules.message(extent, now))] if endpoints else []
 
     # ---- the handshake
 
@@ -114,7 +114,7 @@ class RuleExchange:
         version = traffic.latest_of(message.features)
         # A peer is asked again, because the first request may have arrived before it knew us.
         may_ask = sender.node in self._asked or len(self._asked) < DRAWN
-        if version <= self._rules.latest or not may_ask:
+        if version <= self.rules.latest or not may_ask:
             return []
         self._asked[sender.node], self._has_answer = version, False
         return self._send([sender.node], Extent.ASKING, now)

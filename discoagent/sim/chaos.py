@@ -13,10 +13,12 @@ from functools import partial
 from discoagent.core.effects import Effect, NodeState
 from discoagent.core.entry import CauseWord, Key, Kind
 from discoagent.core.messages import Delta
+from discoagent.core.traffic import Selector
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import CheckFailed, Snapshot, members_of
 from discoagent.sim.profile import LARGE, Profile
 from discoagent.sim.timeline import Progress
+from discoagent.sim.traffic import RuledHost
 from discoagent.sim.world import Restore, World
 
 SERVICES = ("web", "db", "api")
@@ -72,6 +74,7 @@ class Chaos:
             (world.profile.moves, self._move),
             (world.profile.clones, self._clone),
             (world.profile.presence, self.change_presence),
+            (world.profile.rules, self._change_rule),
         )
 
     def run(self) -> None:
@@ -171,6 +174,17 @@ class Chaos:
             world.register(name, TOPIC, user, kind=Kind.PRESENCE)
         else:
             rng.choice((world.update, world.withdraw))(name, TOPIC, user, kind=Kind.PRESENCE)
+
+    def _change_rule(self) -> None:
+        """Set or end a pause on one node."""
+        world, rng = self._world, self._rng
+        host = world.hosts[rng.choice(world.names)]
+        service, node = rng.choice(SERVICES), world.hosts[rng.choice(world.names)].node
+        tagged = Selector(service, (f"i{rng.randrange(INSTANCES)}",))
+        selector = rng.choice((Selector(service), tagged, Selector(node=node)))
+        ends = rng.random() < 0.5
+        if isinstance(host, RuledHost) and host.awake:
+            host.change_rule(selector, ends=ends, for_ms=0 if ends else rng.choice((0, 0, 8_000)))
 
     def _outage(self, lasts: float | None) -> float:
         return self._rng.uniform(0.1, 1) * (lasts or self._world.profile.outage)

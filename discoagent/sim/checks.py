@@ -26,13 +26,14 @@ from discoagent.sim.reasons import (
     the_dead_are_taken_down,
     verdicts_have_reasons,
 )
+from discoagent.sim.traffic import RuledHost, disagreement
 
 WHOLE_EVERY = 40  # steps between two examinations of all nodes; more in large worlds
 TOKEN_LIFE = 20  # events after which the position of a watcher is renewed
 ON_ITS_WAY = 5.0  # an old report may bring a lost node back once
 BACK_OFF_MAX = 30.0  # of exchanges: the longest time that one may wait after the faults
 LOOKED_AT = 64  # agents on which all checks run at the end
-NOISE = ("Digest", "DigestReply", "SyncRequest", "SyncChunk")
+NOISE = ("Digest", "DigestReply", "SyncRequest", "SyncChunk", "TrafficRules")
 SMALL = 8  # in worlds of up to this size, each change is followed by the checks in `AS_A_WHOLE`
 
 
@@ -116,6 +117,13 @@ def events_replay_to_what_is_shown(step: Step) -> None:
 def _shown(node: Node) -> dict[Key, Entry]:
     """Return the visible entries of a node."""
     return {entry.key: entry for group in node.groups() for _, entry in node.group(group)}
+
+
+def acknowledged_rules_are_applied(step: Step) -> None:
+    """If a node's record shows its rules, exactly the instances that they pause are unusable."""
+    host = step.host
+    if isinstance(host, RuledHost) and host.has_acknowledged and (outdated := host.outdated()):
+        raise step.fail(acknowledged_rules_are_applied, f"not to {outdated}")
 
 
 def lookups_answer_what_is_shown(step: Step) -> None:
@@ -291,6 +299,7 @@ EACH_STEP: tuple[Callable[[Step], None], ...] = (
     lives_are_real,
     one_of_two_clones_remains,
     chains_need_no_second_try,
+    acknowledged_rules_are_applied,
 )
 WHERE_MOVED: tuple[Callable[[Step], None], ...] = (
     handovers_are_dated,
@@ -392,7 +401,7 @@ def agreement(world: Cluster) -> str | None:
         wrong = _disagrees(host, host.replica, running) or _shows_wrong(host, host.replica, true)
         if wrong is not None:
             return f"{host.replica.id}: {wrong}"
-    return None
+    return disagreement(running)
 
 
 def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:  # noqa: C901, PLR0911 - one line a rule

@@ -455,7 +455,6 @@ class Host(Station):
             self.replica.arriving(node, self.clock())
 
     def _receive(self, frame: bytes, key: str, via: tuple[str, ...], route: Route) -> None:
-        assert self.replica is not None
         try:
             envelope = self.world.decode(frame)
         except WireError as error:
@@ -466,8 +465,13 @@ class Host(Station):
         if route.connections:
             assert envelope.sender is not None
             self.links.routes[envelope.sender] = route
+        self.receive(envelope._replace(key=key, via=via))
+
+    def receive(self, envelope: Envelope) -> None:
+        """Pass a decoded message to the replica."""
+        assert self.replica is not None
         said = f"<- {envelope.sender}: {type(envelope.message).__name__}"
-        self._turn(said, self.replica.receive, envelope._replace(key=key, via=via))
+        self._turn(said, self.replica.receive, envelope)
 
     def _drain(self) -> None:
         """Process the heartbeats that arrived since the last tick."""

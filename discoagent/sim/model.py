@@ -17,6 +17,7 @@ from discoagent.core.keeper import Keeper
 from discoagent.core.membership import Membership, member_entry
 from discoagent.core.peer import Peer
 from discoagent.core.replica import Replica
+from discoagent.core.rule_exchange import RuleExchange
 
 CHECKPOINT = 64  # steps between two stored states of an incarnation
 ACTOR_BYTES = 1_500
@@ -277,6 +278,7 @@ class Snapshot:
     flushed: int
     forget_requests: dict[Key, None]
     former: FormerPeers
+    exchange: RuleExchange | None = None  # in worlds with traffic rules
 
 
 def settled_entry(record: MemberRecord) -> Entry:

@@ -17,6 +17,7 @@ PATIENT = Timing()
 BRISK = Timing(restart_grace=7.0, forget_after=25.0)
 GRACELESS = Timing(restart_grace=0.0, forget_after=30.0)
 NEARBY = (0.0005, 0.003)  # minimum and maximum latency in seconds
+RULED = 200_000  # from this seed up to `SERVING`, operators change traffic rules
 SERVING = 300_000  # from this seed up to `FAR`, services run on while their agents are lost
 FAR = 400_000  # from this seed up to `BUSY`, links are far and narrow
 BUSY = 500_000  # from this seed up to `CROWDS`, all nodes keep changing their presence
@@ -104,6 +105,7 @@ class Profile:
     - `clogs`: messages in one direction between two hosts are delayed, and then arrive together.
     - `pacing`: the maximum delay of a flush.
     - `presence`: changes of presence alone, in addition to `writes`.
+    - `rules`: operators set and end pauses, on any host.
     - `racks`: a few hosts are cut off from a rack: many hosts with neighbouring names.
     - `for_good`: an agent that has ended does not return.
     - `wrong_clocks`: the maximum error of a host's wall clock, drawn at each start.
@@ -173,6 +175,7 @@ class Profile:
     presence: float = 0.0
     bytes_per_second: float = 0.0
     serving: bool = False
+    rules: float = 0.0
 
     @classmethod
     def asked(
@@ -234,6 +237,9 @@ class Profile:
             return cls.far(seed)
         if seed >= SERVING:
             return cls.lost_agents(seed)
+        if seed >= RULED:
+            rate = random.Random(f"rules {seed}").choice((0.2, 1.0, 3.0))
+            return replace(cls.swarm(seed - RULED), rules=rate, services=2)
         rng = random.Random(f"profile {seed}")
 
         def rarely(*values: float) -> float:

@@ -23,6 +23,7 @@ from discoagent.sim.network import PORT
 from discoagent.sim.processor import Processor
 from discoagent.sim.profile import Profile
 from discoagent.sim.timeline import Progress
+from discoagent.sim.traffic import RuledHost
 
 
 class Restore(Enum):
@@ -104,7 +105,8 @@ class World(Cluster):
         return host
 
     def _new_host(self, name: str, node: str) -> Host:
-        host = (ChargedHost if self.profile.charged else Host)(self, name, node)
+        kind = RuledHost if self.profile.rules else ChargedHost if self.profile.charged else Host
+        host = kind(self, name, node)
         host.verify = Checks(self, host).after
         return host
 
