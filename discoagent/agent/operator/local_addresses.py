@@ -4,9 +4,8 @@ import asyncio
 from collections.abc import Iterable
 
 from discoagent import endpoints
-from discoagent.agent.findings import Finding, State
+from discoagent.agent.findings import Finding, State, first_names
 from discoagent.agent.local_api.queries import body_of
-from discoagent.agent.operator.forgotten_drains import first_names
 from discoagent.core.entry import Entry, Kind
 from discoagent.model.instance import Body
 

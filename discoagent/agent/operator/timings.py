@@ -3,8 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from discoagent.agent.findings import Finding, State
-from discoagent.agent.operator.forgotten_drains import first_names
+from discoagent.agent.findings import Finding, State, first_names
 from discoagent.core.member_reports import MemberView
 from discoagent.core.peer import PRESENT
 from discoagent.core.timing import Timing, announced_timing, timing_feature

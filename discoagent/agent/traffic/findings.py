@@ -1,0 +1,33 @@
+"""The findings of `doctor` about traffic rules that do harm, or are probably forgotten."""
+
+from discoagent.agent.findings import Finding, State, first_names
+from discoagent.agent.traffic.selection import Selection
+from discoagent.api.rules import DAY_MS
+from discoagent.core.replica import Replica
+from discoagent.core.traffic import Action, Rule, RuleMap, Selector
+
+UNUSED_MS_MAX = 7 * DAY_MS
+
+
+def examine_rules(replica: Replica, rules: RuleMap, wall_ms: int) -> list[Finding]:
+    """Name the pauses that leave a service empty, and the old rules that select nothing."""
+    selection, findings = Selection(replica, rules), []
+    pauses: dict[str, list[Rule]] = {}
+    for rule in (it for it in rules.in_force if it.action is Action.PAUSE):
+        for service in {it.service for it in selection.of(rule.selector) if it.state}:
+            pauses.setdefault(service, []).append(rule)
+    if empty := [it for it in pauses if not selection.usable(Selector(it))]:
+        named = first_names({_name(rule) for it in empty for rule in pauses[it]})
+        text = f"no usable instance of {first_names(empty)}; in force: {named}"
+        advice = "if they should get traffic, run `discoctl traffic resume` with that selector"
+        findings.append(Finding("traffic", State.WARNING, text, advice))
+    old = (it for it in rules.in_force if wall_ms - it.at_ms > UNUSED_MS_MAX)
+    if unused := [_name(it) for it in old if not selection.of(it.selector)]:
+        text = f"older than a week, and without an instance: {first_names(unused)}"
+        advice = "they apply to later instances: end them with `traffic resume` or `unweight`"
+        findings.append(Finding("traffic", State.WARNING, text, advice))
+    return findings
+
+
+def _name(rule: Rule) -> str:
+    return f"`{rule.action.name.lower()} {rule.selector}`"
