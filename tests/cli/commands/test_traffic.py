@@ -61,6 +61,8 @@ def test_the_list_has_the_shares_also_of_an_empty_service(ask):
         ["green", "passing", "1", "1", "5.0%"],
     ]
 
+    assert ask("list", "api", "-o", "wide").out.splitlines()[1].split()[7] == "19"
+
     forced = ask("traffic", "pause", "api", "--force")
     assert "also in force for 1 of them: weight 19 api --tag blue" in forced.err
     assert [it[-1] for it in shares()] == ["0.0%", "0.0%"]
