@@ -42,6 +42,7 @@ from tests.benchmarks import (
     scale,
     scrape,
     soak,
+    steering,
     tls,
     traffic,
     unread_streams,
@@ -176,6 +177,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ["all instances passing", "the size of its answer", "all instances maint"],
     ),
     "peers": (partial(peers.main, rounds=1, samples=2), ["discoagent", "redis", "etcd", "serf"]),
+    "steering": (
+        partial(steering.main, samples=2, instances=20, peers=3, seconds=0.2),
+        ["to a watcher", "pause of 20 instances", "among 3 peers"],
+    ),
     "tls": (partial(tls.main, connections=3), ["a renewal", "silent before", "silent after"]),
     "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),
     "unread_streams": (
