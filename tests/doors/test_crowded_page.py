@@ -73,7 +73,8 @@ def application() -> web.Application:
     ]
     answers: dict[str, Any] = {
         "/v1/members": members,
-        "/v1/status": {"node": "node-0", "cluster": "crowd", "ready": True, "isolated": False},
+        "/v1/status": {"node": "node-0", "cluster": "crowd", "ready": True, "isolated": False}
+        | {"incarnation": 1, "uptime_ms": 3_600_000},
         "/v1/history": [],
     }
 

@@ -16,8 +16,8 @@ const $ = id => document.getElementById(id);
 /** Make an element. Children that are false, null or empty are left out. */
 function el(tag, attributes = {}, ...children) {
   const made = document.createElement(tag);
-  for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, value);
-  made.append(...children.filter(Boolean));
+  for (const name in attributes) made.setAttribute(name, attributes[name]);
+  for (const child of children) if (child) made.append(child);
   return made;
 }
 
@@ -37,7 +37,8 @@ function setClass(element, names) {
 /** Give `parent` one child for each item, in order. The child of a key stays the same. */
 function sync(parent, items, {keyOf, make, update}) {
   const before = parent.keyed ?? new Map();
-  const wanted = new Map(items.map(item => [keyOf(item), item]));
+  const wanted = new Map();
+  for (const item of items) wanted.set(keyOf(item), item);
   for (const [key, child] of before) if (!wanted.has(key)) child.remove();
   parent.keyed = new Map();
   let place = parent.firstChild;

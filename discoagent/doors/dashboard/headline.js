@@ -3,7 +3,6 @@
 const NAMES_MAX = 6; // of services in the deck
 
 const isTroubled = datacenter => datacenter.state === "unreachable" || datacenter.state === "stale";
-const sum = (items, number) => items.reduce((total, it) => total + number(it), 0);
 
 /** "a", "a and b" or "3 services". */
 const listed = (items, noun) =>

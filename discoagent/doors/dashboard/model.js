@@ -132,11 +132,11 @@ class View {
     }
   }
 
-  /** The state of an instance as `discoctl list` has it. One on a node that is down is kept. */
+  /** The state of an instance as `discoctl list` has it. */
   stateOf(it) {
-    if (!USABLE.has(it.state)) return it.state;
-    const node = this.nodes.get(it.node)?.state;
-    return node === "down" ? "suspect" : OVERLAYS.has(node) ? node : it.state;
+    const member = USABLE.has(it.state) && this.nodes.get(it.node);
+    if (member?.state === "down" && member.instances) return "suspect"; // the agent keeps it
+    return OVERLAYS.has(member?.state) ? member.state : it.state;
   }
 
   lastTurn(node, state) {
@@ -160,6 +160,7 @@ class Present extends View {
     present.takeMembers(data.members, at);
     for (const it of data.instances) present.put(it);
     for (const event of data.history) present.record(fromHistory(event));
+    if (data.history.length >= LOG_MAX) present.recordFrom = present.log[0].t; // it was cut
     for (const [node, why] of Object.entries(data.why)) present.takeEvidence(node, why);
     return present;
   }
@@ -174,7 +175,10 @@ class Present extends View {
     const before = this.nodes;
     this.nodes = new Map(members.map(it => [it.node, it]));
     const changed = members.filter(it => it.state !== before.get(it.node)?.state);
-    if (changed.length || before.size !== members.length) this.clearVerdicts();
+    const hasKeptChanged = members.some(
+      it => it.state === "down" && it.instances !== before.get(it.node)?.instances,
+    );
+    if (changed.length || hasKeptChanged || before.size !== members.length) this.clearVerdicts();
     const turns = changed
       .filter(it => before.has(it.node))
       .map(({node, state}) => ({
@@ -253,9 +257,13 @@ class Present extends View {
       if (event.kind === "added") past.drop(event.instance);
       else past.put(event.before);
     }
-    const hosted = new Map(); // node -> one of its instances, which all have the node's health
+    const hosted = new Map(); // node -> what its instances tell of it
     for (const service of past.services.values()) {
-      for (const it of service.items.values()) hosted.set(it.node, it);
+      for (const {node, node_maint, node_checks} of service.items.values()) {
+        if (!hosted.has(node))
+          hosted.set(node, {maint: node_maint, checks: node_checks, instances: 0});
+        hosted.get(node).instances++;
+      }
     }
     if (at < this.recordFrom || (at < this.startedAt && !count && !hosted.size)) {
       return Object.assign(new View(), {isPast: true, isOnRecord: false});
@@ -265,11 +273,9 @@ class Present extends View {
     past.turns = this.turns.filter(it => it.t <= at);
     past.datacenters = this.datacenters?.length ? null : this.datacenters; // they have no record
     for (const node of new Set([...this.nodes.keys(), ...hosted.keys()])) {
-      const instance = hosted.get(node);
-      const state = this.nodeStateAt(node, at) ?? (instance && "unknown");
-      if (!state) continue;
-      const health = {maint: instance?.node_maint, checks: instance?.node_checks};
-      past.nodes.set(node, {...this.nodes.get(node), ...health, node, state, heard_ms: null});
+      const state = this.nodeStateAt(node, at) ?? (hosted.has(node) && "unknown");
+      const {address, labels, version} = this.nodes.get(node) ?? {};
+      if (state) past.nodes.set(node, {node, state, address, labels, version, ...hosted.get(node)});
     }
     return past;
   }

@@ -18,13 +18,12 @@ const polling = {
 const wantedEvidence = new Set(); // names of nodes
 let fetchedDetail = null; // of the open instance: {name, checks, events}
 
-const isOverdue = () => Date.now() > Math.max(polling.dueAt, gate.openedAt) + LATE_MS;
-
 /** "live", "behind", "stale" or "disconnected". The page is as current as its oldest source. */
 function currency() {
   const {freshAt, isStale, error} = polling;
   const isLate = Date.now() - freshAt > LATE_MS;
-  if (isOverdue() || (error && !isStale)) return isLate ? "disconnected" : "behind";
+  const isOverdue = Date.now() > Math.max(polling.dueAt, gate.openedAt) + LATE_MS;
+  if (isOverdue || (error && !isStale)) return isLate ? "disconnected" : "behind";
   if (isStale) return isLate ? "stale" : "behind";
   return stream.isCurrent && present.status.ready !== false ? "live" : "behind";
 }
@@ -66,7 +65,8 @@ async function fetchMembers() {
   const members = await response.json();
   const staleMs = response.headers.get("X-Disco-Stale-Ms");
   const hasRestarted = polling.freshAt && status.incarnation !== present.status.incarnation;
-  const hadBreak = polling.error || polling.isStale || (stream.isCurrent && isOverdue());
+  const hasSlept = stream.isCurrent && Date.now() - polling.dueAt > POLL_MS_MAX; // as a laptop does
+  const hadBreak = polling.error || polling.isStale || hasSlept;
   if (staleMs === null && (hasRestarted || hadBreak)) reopenStream();
   Object.assign(polling, {
     freshAt: Date.now() - Number(staleMs),

@@ -158,7 +158,8 @@ async function fetchHistory(missedMs) {
   for (const [periodMs, enough] of HISTORY_PERIODS) {
     const ms = Math.min(periodMs, missedMs + OVERLAP_MS);
     const from = now() - ms;
-    const events = (await ask(`v1/history?since=${Math.ceil(ms / 1000)}s`)).map(fromHistory);
+    const query = `since=${Math.ceil(ms / 1000)}s&limit=${LOG_MAX}`;
+    const events = (await ask(`v1/history?${query}`)).map(fromHistory);
     if (events.length >= LOG_MAX) return {events, from: events[0].t, hasGap: true};
     if (ms < periodMs || events.length >= enough) return {events, from, hasGap: ms === periodMs};
   }

@@ -44,11 +44,8 @@ function order(name) {
   }
   return found;
 }
-const byName = name => (a, b) => {
-  const x = order(name(a)),
-    y = order(name(b));
-  return x < y ? -1 : x > y ? 1 : 0;
-};
+const compare = (a, b) => (a < b ? -1 : a > b ? 1 : 0);
+const byName = name => (a, b) => compare(order(name(a)), order(name(b)));
 
 function actor(it) {
   if (!it) return "";

@@ -5,7 +5,7 @@
 
 const LOST_MS = 3_600_000; // for which a loss stays in sight
 const STARTING_MS = 10_000; // for which a service may be pending before it counts as down
-const VERDICT_MS = 5000; // after which the ages in a verdict are renewed
+const VERDICT_MS = 5000; // after which a verdict with remarks is renewed, since they age
 
 const WELL = 0;
 const NOTABLE = 1;
@@ -48,7 +48,7 @@ function assess(view, service, at) {
     usable,
     total: service.items.size,
     level: levelOf(usable, own, at),
-    remarks: own,
+    remarks: summarised(own),
     hasRemarks: remarks.length > 0,
   };
 }
@@ -111,20 +111,29 @@ function remarkText({state, since, why}, at) {
   return `${STATE_TEXT[state] ?? state}${age}${why ? `: ${why}` : ""}`;
 }
 
-/** The remarks on a service as [who, text], those of one state and reason together. */
-function because(verdict, at) {
-  const groups = grouped(verdict.remarks, it => `${it.state} ${it.why}`);
-  const urgency = ([first]) => URGENCY[first.state] ?? 0;
-  groups.sort((a, b) => urgency(b) - urgency(a) || b.length - a.length);
-  const texts = groups.slice(0, 2).map(group => {
-    // Of several ages, only the shortest is true of all.
-    const latest = group.reduce((a, b) => (b.since > a.since ? b : a));
-    const who = group.length === 1 ? `${latest.id} on ${latest.node}` : `${group.length} instances`;
-    return [who, ` ${remarkText(latest, at)}`];
-  });
-  const rest = groups.slice(2).flat().length;
+/** One remark for each state and reason, with its `count`; the most urgent first. */
+function summarised(remarks) {
+  const urgency = it => URGENCY[it.state] ?? 0;
+  // Of several ages, only the shortest is true of all.
+  const latest = group => group.reduce((a, b) => (b.since > a.since ? b : a));
+  return grouped(remarks, it => `${it.state} ${it.why}`)
+    .map(group => ({...latest(group), count: group.length}))
+    .sort((a, b) => urgency(b) - urgency(a) || b.count - a.count);
+}
+
+/** The remarks on a service as [who, text]. */
+function because({remarks}, at) {
+  const texts = remarks
+    .slice(0, 2)
+    .map(it => [
+      it.count === 1 ? `${it.id} on ${it.node}` : `${it.count} instances`,
+      ` ${remarkText(it, at)}`,
+    ]);
+  const rest = sum(remarks.slice(2), it => it.count);
   return rest ? [...texts, [`${rest} more`, ""]] : texts;
 }
+
+const sum = (items, number) => items.reduce((total, it) => total + number(it), 0);
 
 function grouped(items, keyOf) {
   const groups = new Map();

@@ -22,9 +22,11 @@ function renderServices(services, at) {
 
   const hasRoom = sum(services, it => it.verdict.total) <= LABELLED_CLUSTER_MAX;
   const update = (row, {name, verdict}) => {
-    if (row.verdict === verdict && row.words === words && row.hasRoom === hasRoom) return;
-    Object.assign(row, {verdict, words, hasRoom});
-    updateServiceRow(row, name, at);
+    if (row.verdict !== verdict || row.words !== words || row.hasRoom !== hasRoom) {
+      Object.assign(row, {verdict, words, hasRoom});
+      updateServiceRow(row, name);
+    }
+    updateRemarks(row.lastChild, because(verdict, at));
   };
   const empty = services.length
     ? ["No service, instance or node fits the filter."]
@@ -45,42 +47,57 @@ const serviceRow = ({name}) =>
     el("p", {class: "why"}),
   );
 
-function updateServiceRow(row, name, at) {
+function updateServiceRow(row, name) {
   const {verdict, hasRoom} = row;
   const {level, usable, cells} = verdict;
-  const [sign, link, count, cellList, why] = row.children;
+  const [sign, link, count, cellList] = row.children;
   setClass(row, `row ${LEVEL_CLASS[level]}`);
   setClass(sign, signClass(level));
   setText(count, usable === cells.length ? `${usable}` : `${usable}/${cells.length}`);
   count.title = `${usable} usable of ${cells.length}`;
   link.setAttribute("aria-label", `${name}, ${usable} of ${cells.length} usable`);
   renderCells(cellList, cells, hasRoom && cells.length <= LABELS_MAX);
+}
 
-  const parts = because(verdict, at).flatMap(([who, text], i) => [
-    i > 0 && "; ",
-    el("b", {}, who),
-    text,
-  ]);
-  const line = el("p", {class: "why"}, ...parts);
-  line.hidden = !parts.length;
-  adjust(why, line);
+function updateRemarks(line, remarks) {
+  setHidden(line, !remarks.length);
+  if (!remarks.length && !line.firstChild) return;
+  const parts = remarks.flatMap(([who, text], i) => [i > 0 && "; ", el("b", {}, who), text]);
+  const model = line.cloneNode();
+  model.append(...parts.filter(Boolean));
+  adjust(line, model);
 }
 
 function renderCells(parent, all, isLabelled) {
-  const [byNode, byId] = [byName(cell => cell.it.node), byName(cell => cell.it.id)];
-  const rest = all.length - CELLS_MAX;
+  const count = Math.min(all.length, CELLS_MAX);
+  setClass(parent, isLabelled ? "cells few" : count > 60 ? "cells many" : "cells");
   const rank = cell => !cellFits(cell, words) * 2 + (cell.state === "passing");
-  const cells = rest > 0 ? all.toSorted((a, b) => rank(a) - rank(b)).slice(0, CELLS_MAX) : [...all];
-  cells.sort((a, b) => byNode(a, b) || byId(a, b));
-  setClass(parent, isLabelled ? "cells few" : cells.length > 60 ? "cells many" : "cells");
-  sync(parent, rest > 0 ? [...cells, null] : cells, {
-    keyOf: cell => cell && idOf(cell.it),
-    make: cell =>
-      cell ? el("a", {tabindex: "-1", href: pathOf(cell.it)}) : el("span", {class: "rest"}),
-    update: (element, cell) =>
-      cell
-        ? updateCell(element, cell, isLabelled)
-        : setText(element, `and ${plural(rest, "more", "more")}`),
+  const cells =
+    count < all.length ? all.toSorted((a, b) => rank(a) - rank(b)).slice(0, count) : all;
+
+  // Most changes add and remove no instance, so they need no new order.
+  const isSame = ({it}, i) => {
+    const former = parent.elements[i].cell.it;
+    return it.id === former.id && it.node === former.node;
+  };
+  if (parent.total !== all.length || !cells.every(isSame)) arrangeCells(parent, cells, all.length);
+  cells.forEach((cell, i) => updateCell(parent.elements[i], cell, isLabelled));
+}
+
+/** Give each cell an element, by node and id. `parent.elements` has them in the order of `cells`. */
+function arrangeCells(parent, cells, total) {
+  const entries = cells.map(({it}, index) => ({it, index, node: order(it.node), id: order(it.id)}));
+  entries.sort((a, b) => compare(a.node, b.node) || compare(a.id, b.id));
+  const rest = total - cells.length;
+  Object.assign(parent, {total, elements: new Array(cells.length)});
+  sync(parent, rest ? [...entries, null] : entries, {
+    keyOf: entry => entry && idOf(entry.it),
+    make: entry =>
+      entry ? el("a", {tabindex: "-1", href: pathOf(entry.it)}) : el("span", {class: "rest"}),
+    update: (element, entry) => {
+      if (entry) parent.elements[entry.index] = element;
+      else setText(element, `and ${plural(rest, "more", "more")}`);
+    },
   });
 }
 
@@ -90,7 +107,8 @@ function updateCell(element, cell, isLabelled) {
   const label = isLabelled ? `${it.node}${it.port === null ? "" : `:${it.port}`}` : "";
   element.cell = cell; // for the tip
   if (element.look === look && element.label === label) return;
-  Object.assign(element, {look, label, className: look});
+  if (label || element.label) element.textContent = label;
+  element.className = element.look = look;
+  element.label = label;
   element.setAttribute("aria-label", `${label || it.node} ${it.id}: ${state}`);
-  setText(element, label);
 }

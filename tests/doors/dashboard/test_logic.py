@@ -239,6 +239,13 @@ def test_a_kept_instance_is_usable_and_says_why(lost: LostNode) -> None:
     assert past["services"]["web"]["cells"] == {"web/1@b": "passing"}
 
 
+def test_a_returned_instance_is_not_called_kept(lost: LostNode) -> None:
+    """The stream tells of a return before the list of members does."""
+    lost.data["instances"], lost.member["instances"] = [lost.instance], 0
+
+    assert shown(lost.data)["services"]["web"]["cells"] == {"web/1@b": "passing"}
+
+
 def test_an_agent_without_peers_does_not_say_that_all_is_well(cluster: Cluster, a: Disco) -> None:
     a.register("web", port=80, static=True)
     data = saved(cluster)
