@@ -27,7 +27,7 @@ signal.pause()
 
 
 def test_the_sandbox_and_the_drop_in_of_the_manual():
-    manual = (ROOT / "discoagent" / "manual" / "checks-reference.md").read_text()
+    manual = (ROOT / "discoagent" / "manual" / "checks.md").read_text()
     drop_in = re.search(rf"```ini\n(# {RELAXED}\n.*?)```", manual, re.DOTALL)[1]
 
     def passes():

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.lab
 
 GUIDE = (MANUAL / "services.md").read_text(encoding="utf-8").split("### The unit of a package")[1]
 FILE = re.search(r"`(/etc/\S+[.]env)`", GUIDE)[1]
-(SETTINGS,) = re.findall(r"(?ms)^```ini\n(.*?)^```", GUIDE)
+SETTINGS = re.search(r"(?ms)^```ini\n(.*?)^```", GUIDE)[1]
 ENABLE = block(MANUAL / "services.md", "The unit of a package")
 RENDER = re.search(r"(?ms)^OUT=.*?(?=^```)", (MANUAL / "integrations.md").read_text("utf-8"))[0]
 FORMER_DRAIN = "ExecStop=\nExecStop=-+discoctl drain db/db-6379\nExecStop=+sleep 1\n"

@@ -276,7 +276,7 @@ def test_a_service_with_a_socket_unit_that_notifies(way: str) -> None:
         "/opt/db": program(ACTIVATED),
     }
     if way == "run":
-        page = (MANUAL / "services-reference.md").read_text()
+        page = (MANUAL / "services.md").read_text()
         advised = re.findall(r"\| add `(\w+=\w+)`", page)
         unit += "\n".join([*advised, f"ExecStart={BIN}/discoctl run db --port 5432 -- /opt/db\n"])
     else:

@@ -24,7 +24,7 @@ def run(platform, code, *arguments):
 
 @EACH_SYSTEM
 def test_every_public_module_imports(platform):
-    reference = (PACKAGE / "manual/python-reference.md").read_text()
+    reference = (PACKAGE / "manual/python.md").read_text()
     modules = re.findall(r"(?m)^\| `(discoagent(?:\.\w+)*)` \|", reference)
     assert {"discoagent", "discoagent.testing", "discoagent.adapters.phoenix"} < {*modules}
 
