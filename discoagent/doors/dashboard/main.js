@@ -7,8 +7,8 @@ if (saved) {
   poll();
   setInterval(fetchDetail, DETAIL_MS);
   document.addEventListener("visibilitychange", () => {
-    if (document.hidden) return closeIfHidden();
-    if (stream.connection.ending) reopenStream();
+    if (document.hidden) return stream.connection.releaseIfHidden();
+    if (stream.connection.controller.signal.aborted) reopenStream();
     polling.pause.wake();
     render();
   });

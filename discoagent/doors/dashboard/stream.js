@@ -28,7 +28,8 @@ async function follow() {
   for (;;) {
     const connection = (stream.connection = new Connection());
     await connection.read().catch(() => {}); // the poll reports why the door fails
-    connection.close("failed");
+    if (connection.isReleased) await connection.catchingUp;
+    connection.close(connection.isReleased ? "hidden" : "failed");
     if (connection.ending !== "hidden") stream.isCurrent = false;
     changed();
     delay = connection.isCaughtUp ? RETRY_MS_MIN : Math.min(delay * 2, RETRY_MS_MAX);
@@ -43,15 +44,12 @@ function reopenStream() {
   stream.pause.wake();
 }
 
-/** A browser has six connections for all tabs of a site, so a hidden tab holds none. */
-function closeIfHidden() {
-  if (document.hidden && stream.connection.isCaughtUp) stream.connection.close("hidden");
-}
-
 /** One request of the stream: the current instances or the missed events, `synced`, and changes. */
 class Connection {
   ending = null; // "failed", "hidden" or "reopen"
   isSynced = false;
+  isReleased = false; // the request was ended because the tab is hidden
+  catchingUp = null; // the promise that the history is read, or has failed
   isCaughtUp = false; // the history is read, too
   doubtful = new Map(); // instances that are gone unless the agent names them before `synced`
   controller = new AbortController();
@@ -60,6 +58,14 @@ class Connection {
   close(ending) {
     this.ending ??= ending;
     clearTimeout(this.silence);
+    this.controller.abort();
+  }
+
+  /** A browser has six connections for all tabs of a site, so a hidden tab holds none. It does not
+      wait for the history, whose request may need this connection. */
+  releaseIfHidden() {
+    if (!document.hidden || !this.isSynced) return;
+    this.isReleased = true;
     this.controller.abort();
   }
 
@@ -82,6 +88,7 @@ class Connection {
       rest = blocks.pop();
       for (const block of blocks) this.takeBlock(block);
       if (this.isCaughtUp) stream.completeAt = Date.now();
+      this.releaseIfHidden();
     }
   }
 
@@ -130,7 +137,7 @@ class Connection {
     this.isSynced = true;
     const ahead = Date.parse(event.at) - Date.now();
     skew = Math.abs(ahead) > 2000 ? ahead : 0;
-    this.catchUp();
+    this.catchingUp = this.catchUp();
   }
 
   async catchUp() {
@@ -146,7 +153,6 @@ class Connection {
       this.isCaughtUp = stream.isCurrent = true;
       stream.completeAt = askedAt;
       stream.lateAskedAt ||= askedAt + skew;
-      closeIfHidden();
     }
     showIfComplete();
     changed();

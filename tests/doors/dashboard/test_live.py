@@ -2,7 +2,7 @@
 
 import json
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -67,11 +67,24 @@ def figure(page: "Page", label: str) -> Any:
     return expect(page.locator("#figures div", has_text=label).locator("dd"))
 
 
-def hold(page: "Page", pattern: str) -> tuple[Callable[[], None], list["Route"]]:
-    """Hold the page's requests that match. Return the function that ends it, and the requests."""
-    routes: list[Route] = []
-    page.route(pattern, lambda it: routes.append(it))  # noqa: PLW0108 - it takes no built-in
-    return lambda: page.unroute(pattern), routes
+class Held:
+    """Holds those requests of a page that match, until `release`."""
+
+    def __init__(self, page: "Page", pattern: str) -> None:
+        self.routes: list[Route] = []
+        self._is_released = False
+        page.route(pattern, self._take)
+
+    def _take(self, route: "Route") -> None:
+        if self._is_released:
+            route.continue_()
+        else:
+            self.routes.append(route)
+
+    def release(self) -> None:
+        self._is_released = True
+        for route in self.routes:
+            route.continue_()
 
 
 def test_live_needs_each_source(context, cluster: Cluster, a: Disco) -> None:
@@ -86,16 +99,16 @@ def test_live_needs_each_source(context, cluster: Cluster, a: Disco) -> None:
     with killed_afterwards(a, "brief"):
         pass
 
-    release_stream, _ = hold(page, "**/v1/watch")
-    release_history, asked = hold(page, "**/v1/history*")
+    stream = Held(page, "**/v1/watch")
+    history = Held(page, "**/v1/history*")
 
     with HttpDoor(cluster["a"].socket, listen=f"127.0.0.1:{door.port}"):
         expect(page.locator("#link")).to_have_text("Catching up")
-        release_stream()
-        wait_until(lambda: page.title() and asked)  # a call lets Playwright run the routes
+        stream.release()
+        wait_until(lambda: page.title() and history.routes)  # a call lets Playwright run the routes
         page.locator("#services .row", has_text="new").wait_for()
         expect(page.locator("#link")).to_have_text("Catching up")
-        release_history()
+        history.release()
         expect(page.locator("#link")).to_have_text("Live")
 
     claims = {(it[1], *it[2]) for it in page.evaluate("states") if it[0] == "Live"}
@@ -203,19 +216,21 @@ def test_the_detail_keeps_focus_and_selection(context, door, a: Disco) -> None:
 
 
 def test_hidden_tabs_hold_no_connection(context, door, a: Disco) -> None:
-    """The seventh tab opens, and the hidden ones still learn of a failure."""
+    """The seventh tab opens. The hidden ones learn of a failure, also if all ask at once."""
     tabs = []
     for _ in range(6):
         tabs.append(live(context, door))
         tabs[-1].evaluate(HIDE, True)
-    live(context, door)
+    live(context, door).close()
     with killed_afterwards(a, "web"):
         pass
+    context.clock.fast_forward(10_000)
+    for tab in tabs:
+        expect(tab).to_have_title("(1) test · discoagent")
 
-    tabs[-1].evaluate(HIDE, False)
-    expect(tabs[-1].locator("#headline")).to_have_text("web is down")
-    tabs[0].clock.fast_forward(10_000)
-    expect(tabs[0]).to_have_title("(1) test · discoagent")
+    a.register("web", port=80, static=True)
+    tabs[0].evaluate(HIDE, False)
+    expect(tabs[0].locator("#headline")).to_have_text("All is well")
 
 
 def test_enter_opens_the_name_that_was_typed(context, door, a: Disco) -> None:
