@@ -173,3 +173,16 @@ def test_arguments_that_exclude_each_other(east):
         ("list", {"failover": True}),
     ]:
         assert isinstance(east.refusal(operation, **arguments), InvalidRequest)
+
+
+def test_each_datacenter_has_its_own_traffic_rules(east, west):
+    for it in (east, west):
+        it.register("api-ruled", port=1, **STATIC)
+
+    west.ask("change-traffic", action="pause", service="api-ruled", force=True)
+
+    wait_until(
+        lambda: [it.state for it in east.list("api-ruled", dc="west") if it.paused] == ["maint"]
+    )
+    assert [it.state for it in east.list("api-ruled")] == ["passing"]
+    assert east.ask("traffic")["rules"] == []
