@@ -13,7 +13,7 @@ HTTP = Check.http("http://localhost/health").packed()
 VALUES = [
     *(1, 0, -1, 80, 5_000, 65_536, 2**31, 2**53, 2**63, 1.5, None, True, False),
     *("web", "web/1", "", "a b", "zwölf", "line\nbreak", "x" * 200, "x" * 5_000, "10.0.0.1", "::1"),
-    *("pass", "debug", "dns", "install", "watch", "exit:1", "1.2", "port > 1", "port >"),
+    *("pass", "debug", "dns", "install", "pause", "watch", "exit:1", "1.2", "port > 1", "port >"),
     *(b"", b"owner", bytes(OWNER_IDENTITY_BYTES)),
     *([], [[]], [None], ["web"], ["web", "1"], ["a b"], ["v1"] * 100, ["10.0.0.1:7800"], [1, 2]),
     *(["static"], ["lease", 60_000], ["lease", 0], ["process", None], ["process", 1]),
