@@ -78,16 +78,15 @@ function adjust(node, model) {
 
 /** Fill the list of a section. `empty` is the note for a list without items: [text, command]. */
 function renderList(section, items, rows, empty) {
-  const list = section.querySelector("ul");
+  const [, list, emptyNote, more] = section.children;
   const most = section.showsAll ? Infinity : narrow.matches ? ROWS_MAX_NARROW : ROWS_MAX;
   sync(list, items.slice(0, most), rows);
 
   const [text, command] = items.length ? [] : empty;
   const note = el("p", {class: "empty"}, text, command && el("code", {tabindex: "0"}, command));
   note.hidden = !text;
-  adjust(section.querySelector(".empty"), note);
+  adjust(emptyNote, note);
 
-  const more = section.querySelector(".more");
   setHidden(more, items.length <= most);
   if (items.length > most) setText(more, `Show all ${items.length.toLocaleString("en")}`);
 

@@ -11,6 +11,7 @@ const PORT_TEXT = {
   silent: "no answer",
 };
 
+let openRow = null; // of the open service or node
 let opener = null; // the element that gets the focus back
 
 function unescaped(text) {
@@ -46,12 +47,11 @@ function renderDetail(at) {
   const aside = $("detail");
   document.body.classList.toggle("opened", Boolean(opened));
   setHidden(aside, !opened);
-  for (const row of document.querySelectorAll(".row.open")) row.classList.remove("open");
+  openRow?.classList.remove("open");
   if (!opened) return;
   const {kind, names, hash} = opened;
-  document
-    .querySelector(`section a.name[href="${CSS.escape(hash)}"]`)
-    ?.parentElement.classList.add("open");
+  openRow = document.querySelector(`section a.name[href="${CSS.escape(hash)}"]`)?.parentElement;
+  openRow?.classList.add("open");
   const describe = {service: serviceDetail, instance: instanceDetail, node: nodeDetail}[kind];
   const parts = view.isOnRecord ? describe(at, ...names) : [stateLine(NEUTRAL, "Not on record")];
   const body = el("div", {}, ...parts);
