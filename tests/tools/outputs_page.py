@@ -3,34 +3,26 @@
 import json
 from collections.abc import Iterator
 
-from discoagent.cli.commands.schema import OUTPUTS, SHAPES, SUFFIX, JsonOutput, schemas
+from discoagent.cli.commands.schema import SUFFIX, schemas
 from discoagent.model.instance import Json
+
+SHOWN = ("instance", "event", "member", "error")
+BEGIN = """# JSON outputs: instances, events, members and errors
+
+Every command that prints data does it in JSON with `-o json`, and one value a line with `-o jsonl`. Later releases only add fields.
+**`discoctl schema COMMAND` prints the JSON schema of any output,** with the meaning of each field, also of the nested values that this page only names.
+
+An empty or negative result has the exit code 1, but no [error](#error). Then stderr may have remarks in plain text."""  # noqa: E501
 
 
 def page() -> str:
-    """Return all outputs as Markdown: a table of the commands, and one of the fields of each value.
-
-    Fields of a value within another one have its name in front: `nodes.state`.
-    """
-    begin = (
-        "# JSON outputs: the fields of each command\n\n"
-        "All commands that print data do it in JSON with `-o json`, and one "
-        "value a line with `-o jsonl`. Later versions only add fields. `discoctl schema COMMAND` "
-        "prints the JSON schema of an output, for programs.\n\n"
-        "An empty or negative result, as of `list`, `presence` or `doctor`, has the exit code 1 "
-        "but no [error](#error). Then stderr may have remarks in plain text."
-    )
-    commands: list[tuple[str, ...]] = [
-        ("Command", "Output"),
-        *((f"`discoctl {it.usage}`", _linked(it)) for it in OUTPUTS if it.command != "error"),
-        ("any command that fails, on stderr", "[error](#error)"),
-    ]
-    parts = [begin, "\n".join(_markdown_table(commands))]
-    for name, schema in schemas().items():
+    """Return the main values as Markdown. A field within another is named as `nodes.state`."""
+    parts = [BEGIN]
+    for name in SHOWN:
+        schema = schemas()[name]
         rows = [(f"`{field}`", kind, text) for field, kind, text in fields(schema)]
-        parts.append(f"## {name}\n\n{schema['title']}.{_values(schema)}")
-        if rows:
-            parts.append("\n".join(_markdown_table([("Field", "Type", "Meaning"), *rows])))
+        parts.append(f"## {name}\n\n{schema['title']}.")
+        parts.append("\n".join(_markdown_table([("Field", "Type", "Meaning"), *rows])))
     return "\n\n".join(parts) + "\n"
 
 
@@ -53,7 +45,9 @@ def kind(schema: Json) -> str:
         name = name.removesuffix(SUFFIX)
         if inside:
             return kind(schemas()[name]["properties"][inside.rpartition("/")[2]])
-        return f"[{name}](#{name})"
+        if "enum" in schemas()[name]:
+            return _choices(schemas()[name])
+        return f"[{name}](#{name})" if name in SHOWN else name
     if "oneOf" in schema:
         return " or ".join(kind(each) for each in schema["oneOf"])
     if "enum" in schema or "const" in schema:
@@ -73,17 +67,6 @@ def _kind_of(schema: Json, named: str) -> str:
 def _choices(schema: Json) -> str:
     words = schema.get("enum", [schema.get("const")])
     return ", ".join(f"`{json.dumps(it) if not isinstance(it, str) else it}`" for it in words)
-
-
-def _values(schema: Json) -> str:
-    """Return a sentence with the possible values of a schema that has no fields."""
-    if "properties" in schema or any("properties" in it for it in schema.get("oneOf", ())):
-        return ""
-    return f" Type: {kind(schema)}."
-
-
-def _linked(it: JsonOutput) -> str:
-    return SHAPES[it.shape].format(f"[{it.schema}](#{it.schema})")
 
 
 def _markdown_table(rows: list[tuple[str, ...]]) -> Iterator[str]:
