@@ -119,7 +119,7 @@ def test_the_endpoints_of_xds():
             response = Response.read(data)
             known.update({name: set(response.endpoints(name)) for name in response.resources})
             session.receive(messages.Request(messages.ENDPOINTS, names, "", response.nonce), 10**9)
-        return data is not None or session.is_gathering
+        return data is not None or session.is_unfinished
 
     session.receive(messages.Request(messages.ENDPOINTS, names), 10**9)
     for _ in range(100):

@@ -120,7 +120,7 @@ class Dispatcher:
             if not stream.unsent:
                 if (response := session.next_response(end)) is not None:
                     stream.send(response)
-                if session.is_gathering:
+                if session.is_unfinished:
                     self.wake(stream)
             self._name_reports.report(session.unreported)
             session.unreported.clear()

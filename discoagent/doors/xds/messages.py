@@ -1,7 +1,7 @@
 """The messages of xDS version 3 as bytes. Comments name the fields of Envoy's API. Pure."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import islice
 from typing import NamedTuple
@@ -110,10 +110,13 @@ def _text_field(data: bytes, field: int) -> str:
     return (fields.get(field) or b"").decode(errors="replace")
 
 
-def response(type_url: str, resources: Iterable[bytes], version: str, nonce: str) -> bytes:
-    """Encode a DiscoveryResponse."""
-    packed = (typed(2, type_url, it) for it in resources)
-    return b"".join((string(1, version), *packed, string(4, type_url), string(5, nonce)))
+def response(
+    type_url: str, resources: Iterable[bytes], version: str, nonce: str
+) -> Iterator[bytes]:
+    """Encode a DiscoveryResponse in parts, one for each resource."""
+    yield string(1, version)
+    yield from (typed(2, type_url, it) for it in resources)
+    yield string(4, type_url) + string(5, nonce)
 
 
 def listener(name: str) -> bytes:

@@ -5,7 +5,7 @@ state once the client has acknowledged the last response of that type.
 """
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from math import inf
 
 from discoagent.core.names import is_name
@@ -101,8 +101,9 @@ class Session:
         self._responses = 0
         self._gathered: dict[str, bytes] = {}  # by name: the lists of the next response
         self._gathered_bytes = 0
-        self.is_gathering = False
-        """True if `next_response` has returned None only because its time was over."""
+        self._is_gathering = False
+        self._unencoded: Iterator[bytes] | None = None  # the rest of a response that has begun
+        self._encoded: list[bytes] = []
         self._is_c_core = False  # the client is grpcio, or another binding of that library
         self._generation = 0  # of the catalog, when all clusters were last sent
         self._remote: set[str] = set()  # the names that were sent with endpoints on other nodes
@@ -154,9 +155,29 @@ class Session:
     def next_response(self, deadline: float = inf) -> bytes | None:
         """Return a response that is due, which then counts as sent, or None.
 
-        At the monotonic `deadline` it pauses the work on a long one; see `is_gathering`.
+        At the monotonic `deadline` it pauses the work on a long one; see `is_unfinished`.
         """
-        encoders = (self._due_listeners, self._due_clusters, lambda: self._due_endpoints(deadline))
+        if self._unencoded is None:
+            self._unencoded = self._due_response(deadline)
+        for part in self._unencoded or ():
+            self._encoded.append(part)
+            if time.monotonic() > deadline:
+                return None
+        response = b"".join(self._encoded)
+        self._unencoded, self._encoded = None, []
+        return response or None
+
+    @property
+    def is_unfinished(self) -> bool:
+        """True if `next_response` has returned None only because its time was over."""
+        return self._is_gathering or self._unencoded is not None
+
+    def _due_response(self, deadline: float) -> Iterator[bytes] | None:
+        encoders: tuple[Callable[[], Iterable[bytes] | None], ...] = (
+            self._due_listeners,
+            self._due_clusters,
+            lambda: self._due_endpoints(deadline),
+        )
         for (type_url, subscription), encode in zip(self._types.items(), encoders, strict=True):
             if subscription.awaited_nonce is None and (resources := encode()) is not None:
                 self._responses += 1
@@ -171,7 +192,7 @@ class Session:
         names, remote = self._endpoints.sent.keys(), self._remote | self.inherited
         return versions.version(nonce, names, remote, all_clusters=self._clusters.wants_all)
 
-    def _due_listeners(self) -> list[bytes] | None:
+    def _due_listeners(self) -> Iterable[bytes] | None:
         """Return all named listeners, because a client deletes those that a response lacks."""
         listeners = self._listeners
         # Envoy waits at its start until its request for all listeners is answered.
@@ -179,9 +200,9 @@ class Session:
             return None
         listeners.due.clear()
         listeners.all_sent = listeners.wants_all
-        return [messages.listener(it) for it in listeners.sent]
+        return map(messages.listener, list(listeners.sent)) if listeners.sent else []
 
-    def _due_clusters(self) -> list[bytes] | None:
+    def _due_clusters(self) -> Iterable[bytes] | None:
         """Return all subscribed clusters if one has changed."""
         clusters, catalog = self._clusters, self._catalog
         is_resuming = clusters.wants_all and clusters.is_resumed and clusters.all_sent is None
@@ -199,7 +220,8 @@ class Session:
         elif not changed:
             return None
         ejects = clusters.sent | dict.fromkeys(whole, self._eject)
-        return [messages.cluster(name, eject=bool(eject)) for name, eject in ejects.items()]
+        encoded = (messages.cluster(name, eject=bool(eject)) for name, eject in ejects.items())
+        return encoded if ejects else []
 
     def _ejects(self, name: str) -> bool:
         return self._eject and len(self._catalog.find(name).weights) >= EJECT_ENDPOINTS_MIN
@@ -217,7 +239,7 @@ class Session:
             if self._gathered_bytes >= RESPONSE_BYTES:
                 break
             if number and time.monotonic() > deadline:
-                self.is_gathering = True
+                self._is_gathering = True
                 return None
             found = self._catalog.find(name)
             if not found.weights and name in self.inherited:
@@ -231,7 +253,7 @@ class Session:
                 self._gathered[name] = messages.load_assignment(name, encoded)
                 self._gathered_bytes += len(ENDPOINTS) + len(self._gathered[name])
         resources = list(self._gathered.values())
-        self._gathered, self._gathered_bytes, self.is_gathering = {}, 0, False
+        self._gathered, self._gathered_bytes, self._is_gathering = {}, 0, False
         return resources or None
 
     def _note_trouble(self, name: str, found: EndpointList) -> None:
