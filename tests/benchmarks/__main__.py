@@ -10,7 +10,7 @@ from types import FrameType
 import click
 
 import discoagent
-from tests.benchmarks import browsers, busy, links, mesh, private_topics, web_host
+from tests.benchmarks import browsers, busy, interfaces, links, mesh, private_topics, web_host
 from tests.benchmarks.kit import report
 from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
@@ -18,6 +18,7 @@ SECONDS_MAX = 3_600  # for each benchmark, except `soak`
 CASES = {
     "browsers": browsers.CASES,
     "busy": busy.CASES,
+    "interfaces": interfaces.CASES,
     "links": tuple(links.CASES),
     "private_topics": private_topics.CASES,
     "web_host": tuple(web_host.CASES),
@@ -26,6 +27,7 @@ OPTIONS = {
     "ageing": ("full_tables", "ages"),
     "busy": ("cases", "seconds", "baseline"),
     "web_host": ("cases", "seconds", "baseline"),
+    "interfaces": ("cases", "seconds", "baseline"),
     "links": ("cases", "seconds"),
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
@@ -100,7 +102,7 @@ def descriptions() -> str:
 @click.option(
     "--seconds",
     type=click.FloatRange(0, min_open=True),
-    help="Duration of each measurement of `browsers`, `busy`, `links` and `web_host`.",
+    help="Duration of each measurement of a benchmark that has cases.",
 )
 @click.option("--full-tables", is_flag=True, help="Run `ageing` with the real bounds.")
 @click.option("--ages", type=click.IntRange(2), help="Rounds of churn in `ageing`; by default 10.")

@@ -25,6 +25,7 @@ from tests.benchmarks import (
     doors,
     encryption,
     flood,
+    interfaces,
     large_services,
     lifetimes,
     lost_agents,
@@ -52,7 +53,7 @@ from tests.benchmarks import (
     xds,
 )
 from tests.benchmarks.__main__ import main, names
-from tests.benchmarks.kit import report
+from tests.benchmarks.kit import catalog_cases, report
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY
 
@@ -273,6 +274,18 @@ def test_the_benchmark_of_lost_agents(capsys):
         "20.0",
         "0.0",
     ]
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+def test_the_benchmark_of_interfaces(capsys: pytest.CaptureFixture[str]) -> None:
+    """It starts each door and each command, twice."""
+    interfaces.main(size=20, seconds=0.001)
+
+    printed = capsys.readouterr().out
+    for interface, cases in catalog_cases.CASES.items():
+        assert f"interfaces, {interface}" in printed
+        assert all(it.name in printed for it in cases())
 
 
 @pytest.mark.soak

@@ -80,7 +80,7 @@ def busy_cluster(code: Code, setup: Setup) -> Iterator[BusyCluster]:
             arguments = ("--key-file", str(key), *arguments)
             return agents.start(node, arguments=arguments, tree=code.root, **options)
 
-        near, far = _gateways(agents.directory) if setup.role == GATEWAY else ([], [])
+        near, far = gateways(agents.directory, CLUSTER) if setup.role == GATEWAY else ([], [])
         if setup.real:
             agent = start("measured", *near)
             senders = [start(f"sender-{it}", ready=False) for it in range(setup.hosts)]
@@ -104,7 +104,7 @@ def busy_cluster(code: Code, setup: Setup) -> Iterator[BusyCluster]:
         yield cluster
 
 
-def _gateways(directory: Path) -> tuple[list[str], list[str]]:
+def gateways(directory: Path, datacenter: str) -> tuple[list[str], list[str]]:
     """Configure a gateway that exports everything and one that reads it; return their arguments."""
     key = directory / "wan.key"
     write_new(key, ClusterKey.new())
@@ -117,6 +117,6 @@ def _gateways(directory: Path) -> tuple[list[str], list[str]]:
         return ["--config", str(file)]
 
     return (
-        configured(CLUSTER, near, 'export = ["*"]\nexport_topics = ["*"]'),
-        configured("far", far, f'remote = [{{name = "{CLUSTER}", addresses = ["{near}"]}}]'),
+        configured(datacenter, near, 'export = ["*"]\nexport_topics = ["*"]'),
+        configured("far", far, f'remote = [{{name = "{datacenter}", addresses = ["{near}"]}}]'),
     )
