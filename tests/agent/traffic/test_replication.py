@@ -273,3 +273,20 @@ def test_an_instance_of_a_lost_agent_is_not_kept_while_it_is_paused(
     assert site.instance("h2").id == "2"
     site.wait(0.0 if is_kept_before else 1.0)  # each agent has its own verdict
     assert site.instance("h2", on="h1").id == "2"
+
+
+def test_a_rule_does_not_hide_the_event_of_a_node_check_after_a_reboot(site, monkeypatch):
+    check = {"kind": "http", "id": "disk", "target": "http://127.0.0.1:1/"}
+    site["h2"].ask("add-node-check", check=check)
+    site.change("weight", weight=2)
+    site.wait(10.0)
+    before = site.instance("h2")
+    site["h2"].stop()
+    site.hosts.http_state = "critical"
+
+    reboot(monkeypatch, site["h2"])
+
+    after = site.instance("h2", on="h2")
+    events = map(ServiceEvent.from_row, site["h2"].rows("history"))
+    assert (before.state, after.state) == ("passing", "pending")
+    assert any(it.before == before and it.cause == "check" for it in events)
