@@ -95,7 +95,8 @@ class RuleExchange:
                 yield peer.endpoint, feature
 
     def _send(self, nodes: Iterable[str], extent: Extent, now: float) -> list[Effect]:
-        endpoints = tuple(it.endpoint for it in map(self._replica.peer, nodes) if it)
+        peers = filter(None, map(self._replica.peer, nodes))
+        endpoints = tuple(it.endpoint for it in peers if it.state in PRESENT)
         return [Send(endpoints, self.rules.message(extent, now))] if endpoints else []
 
     # ---- the handshake

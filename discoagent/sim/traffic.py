@@ -86,8 +86,8 @@ class RuledHost(Host):
     def _ruled(self, entry: Entry) -> Entry:
         if not self._is_outdated(entry):
             return entry
-        model = self.world.model
-        return model.update(model.of(entry), usable=not self.is_paused(entry))
+        registration = self.services[entry.key]  # a clone has its own
+        return self.world.model.update(registration, usable=not self.is_paused(entry))
 
     def put(self, entry: Entry, cause: Cause) -> None:
         """Register or update an entry, with the effect of the rules."""
