@@ -236,6 +236,8 @@ def the_dead_are_taken_down(step: Step) -> None:
     """
     ghosts, host = step.observer.ghosts, step.host
     awake = (host.paused_since if host.paused else step.world.now) - host.stood_still
+    for name in ghosts.keys() - step.members.peers.keys():  # forgotten, and so no longer visible
+        del ghosts[name]
     for peer in step.members.peers.values():
         name = peer.node.name
         if peer.node.hidden or _runs(step, peer.replica):

@@ -1,5 +1,7 @@
 """Traffic rules in the simulator: stories and random worlds."""
 
+from dataclasses import replace
+
 import pytest
 
 from discoagent.core.traffic import Selector
@@ -50,7 +52,9 @@ def test_a_newcomer_shows_no_step_from_before_it_had_the_rules():
     ("first", "count"), [(0, 8), *(in_soak(it, 50) for it in range(8, 1_000, 50))]
 )
 def test_random_worlds(first, count):
-    reports = [run_seed(RULED + first + it) for it in range(count)]
+    """Without clones, whose conflicts over a name do not depend on the rules."""
+    seeds = range(RULED + first, RULED + first + count)
+    reports = [run_seed(it, profile=replace(Profile.swarm(it), clones=0.0)) for it in seeds]
 
     assert [(it.seed, str(it.failure)) for it in reports if it.failure] == []
     assert any(it.sent.get("TrafficRules") for it in reports)
