@@ -40,6 +40,9 @@ function findingsOf(view, services, at) {
   const nodes = [...view.nodes.values()];
   const nodesDown = nodes.filter(it => it.state === "down");
   const nodesUnsure = nodes.filter(it => OVERLAYS.has(it.state));
+  // A single peer that is down is named instead.
+  const isCutOff =
+    nodesDown.length > 1 && nodes.filter(it => it.state !== "left").length === nodesDown.length + 1;
 
   const ofServices = (level, found, text, label) => ({
     level,
@@ -57,6 +60,11 @@ function findingsOf(view, services, at) {
 
   // Each finding that says "up" comes after all that have a service without a usable instance.
   return [
+    isCutOff && {
+      level: IMPAIRED,
+      text: "All other nodes are down, or this host is cut off",
+      explain: () => "Check this host's network and firewall first: the others may be fine.",
+    },
     down.length && ofServices(DOWN, down, `${are(down, "service")} down`, "Down"),
     impaired.length &&
       ofServices(IMPAIRED, impaired, `${are(impaired, "service")} impaired`, "Impaired"),
@@ -77,7 +85,7 @@ function findingsOf(view, services, at) {
     nodesDown.length && {
       level: NOTABLE,
       text: `${are(nodesDown, "node")} down${services.length ? ", all services are up" : ""}`,
-      brief: `Down: ${listed(nodesDown, "node")}`,
+      brief: !isCutOff && `Down: ${listed(nodesDown, "node")}`,
       explain: () => explainNotable() || explainNodes(nodesDown),
     },
     services.length &&
@@ -93,7 +101,9 @@ function findingsOf(view, services, at) {
 function explainServices(services, at, {isNamed = true} = {}) {
   const since = service => service.verdict.remarks.reduce((t, it) => Math.max(t, it.since), 0);
   const latest = services.reduce((a, b) => (since(b) > since(a) ? b : a));
-  const text = `${because(latest.verdict, at)[0].join("")}.`;
+  const {remarks} = latest.verdict;
+  const remark = latestOf(remarks.filter(it => urgencyOf(it) === urgencyOf(remarks[0])));
+  const text = `${because({remarks: [remark]}, at)[0].join("")}.`;
   if (services.length === 1) return isNamed ? text : `${latest.name}: ${text}`;
   const last = `The last was ${latest.name}: ${text}`;
   if (services.length === 2 && isNamed) return last;

@@ -54,7 +54,10 @@ function assess(view, service, at) {
 }
 
 function levelOf(usable, remarks, at) {
-  const hasFailed = remarks.some(it => it.state === "critical" || it.state === "lost");
+  // An instance that was out of use takes no capacity with it, however it ends.
+  const hasFailed = remarks.some(
+    it => it.state === "critical" || (it.state === "lost" && !it.wasOutOfUse),
+  );
   if (!usable) {
     const isStuck = remarks.some(it => it.state === "pending" && at - it.since > STARTING_MS);
     return hasFailed || isStuck ? DOWN : NOTABLE;
@@ -66,7 +69,10 @@ function levelOf(usable, remarks, at) {
 /** Since when a cell has its state, and why. `isOfNode`: the state of its node explains it. */
 function remarkOn(view, {it, state, event}) {
   const remark = {id: it.id, node: it.node, state, isOfNode: false};
-  if (event) return {...remark, since: event.t, ...explainLoss(view, event)};
+  if (event) {
+    const wasOutOfUse = PLANNED.has(it.state);
+    return {...remark, since: event.t, wasOutOfUse, ...explainLoss(view, event)};
+  }
   const since = view.turned.get(nameOf(it)) ?? Date.parse(it.updated_at);
   if (!OVERLAYS.has(state)) return {...remark, since, why: explainState(it)};
 
@@ -111,14 +117,15 @@ function remarkText({state, since, why}, at) {
   return `${STATE_TEXT[state] ?? state}${age}${why ? `: ${why}` : ""}`;
 }
 
+const urgencyOf = remark => URGENCY[remark.state] ?? 0;
+const latestOf = remarks => remarks.reduce((a, b) => (b.since > a.since ? b : a));
+
 /** One remark for each state and reason, with its `count`; the most urgent first. */
 function summarised(remarks) {
-  const urgency = it => URGENCY[it.state] ?? 0;
   // Of several ages, only the shortest is true of all.
-  const latest = group => group.reduce((a, b) => (b.since > a.since ? b : a));
   return grouped(remarks, it => `${it.state} ${it.why}`)
-    .map(group => ({...latest(group), count: group.length}))
-    .sort((a, b) => urgency(b) - urgency(a) || b.count - a.count);
+    .map(group => ({...latestOf(group), count: group.length}))
+    .sort((a, b) => urgencyOf(b) - urgencyOf(a) || b.count - a.count);
 }
 
 /** The remarks on a service as [who, text]. */

@@ -211,6 +211,11 @@ class LostNode:
         self.changes.append({"at": at, "before": self.member["state"], "after": state})
         self.member["state"] = state
 
+    def remove(self, seconds: int, cause: str, **fields: str) -> None:
+        at, before = rfc3339(self.ago(seconds)), self.instance | fields
+        removal = {"kind": "removed", "cause": cause, "before": before, "instance": None}
+        self.data["history"].append(removal | {"at": at, "seen_at": at})
+
 
 @pytest.fixture
 def lost(cluster: Cluster, a: Disco) -> LostNode:
@@ -219,9 +224,7 @@ def lost(cluster: Cluster, a: Disco) -> LostNode:
 
 
 def test_a_node_explains_a_loss_only_until_it_is_back(lost: LostNode) -> None:
-    at = rfc3339(lost.ago(60))
-    removal = {"kind": "removed", "cause": "node-down", "before": lost.instance, "instance": None}
-    lost.data["history"] = [removal | {"at": at, "seen_at": at}]
+    lost.remove(60, "node-down")
     lost.turn(20, "alive")
 
     past, present = replay(lost.data, [lost.ago(30), None])
@@ -252,3 +255,43 @@ def test_an_agent_without_peers_does_not_say_that_all_is_well(cluster: Cluster, 
     data["status"]["alone"] = True
 
     assert shown(data)["text"] == "This agent has reached no peer"
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_a_host_that_has_lost_all_peers_may_be_cut_off(lost: LostNode, is_kept: bool) -> None:
+    if is_kept:
+        lost.data["instances"] = [lost.instance | {"state": "suspect"}]
+    else:
+        lost.remove(60, "node-down")
+    third = lost.member | {"node": "c", "state": "alive"}
+    lost.data["members"] += [third, lost.member | {"node": "d", "state": "left"}]
+    assert "cut off" not in shown(lost.data)["text"]
+
+    third["state"] = "down"
+    page = shown(lost.data)
+    assert verdict(page) == ("All other nodes are down, or this host is cut off", IMPAIRED)
+    assert ("Down: web." in page["deck"]) is not is_kept
+
+
+def test_the_headline_explains_the_latest_loss(lost: LostNode) -> None:
+    lost.remove(600, "exit:SIGKILL", id="old")
+    lost.remove(60, "node-down")
+
+    assert shown(lost.data)["deck"].startswith("1 on b lost ")
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"),
+    [("passing", ("web is impaired", IMPAIRED)), ("maint", ("All services are up", NOTABLE))],
+)
+def test_killing_a_paused_version_raises_no_alarm(
+    cluster: Cluster, a: Disco, state: str, expected: tuple[str, int]
+) -> None:
+    a.register("web", id="green", port=81, static=True)
+    with killed_afterwards(a, "web", id="blue", tags=["blue"]):
+        if state == "maint":
+            a.pause_traffic("web", tag="blue")
+
+    page = shown(saved(cluster))
+    assert verdict(page) == expected
+    assert page["services"]["web"]["cells"]["web/blue@a"] == "lost"
