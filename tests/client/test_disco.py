@@ -87,6 +87,19 @@ def test_a_timeout_that_leaves_no_time_is_refused(timeout: Any, connect: Connect
     assert refused.value.field == "timeout"
 
 
+def test_history_with_a_limit_has_the_last_events(disco: Disco) -> None:
+    with disco.register("limited", id="1", port=80) as held:
+        held.update(port=81)
+        held.update(port=82)
+        events = disco.history(service="limited")[-3:]
+
+        assert disco.history(service="limited", limit=2) == events[1:]
+        assert disco.history("limited/1", limit=3) == events
+        assert disco.history(limit=1) == events[2:]
+    with pytest.raises(InvalidRequest, match="limit: "):
+        disco.history(limit=0)
+
+
 def test_the_past(disco: Disco) -> None:
     held = disco.register("past", id="1", port=80)
     added = disco.history("past/1")[-1]
