@@ -294,10 +294,8 @@ class LogReader:
 
     def _times_back(self, events: int) -> Iterator[int]:
         """Yield a time since which the log has so many events, then twice as many, and so on."""
-        count, earliest = (
-            0,
-            NUMBER_MAX,
-        )  # the least so far, because the clock may have been set back
+        count = 0
+        earliest = NUMBER_MAX  # the least so far, because the clock may have been set back
         for span in reversed(self._spans):
             for piece in reversed(span.pieces):
                 count += piece.last - piece.first + 1

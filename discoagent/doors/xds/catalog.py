@@ -18,11 +18,8 @@ from discoagent.doors.xds.retention import Retention
 from discoagent.model.rows import ID, NAME, NODE, Row
 
 _ENDING = re.compile(r"(?:\.service\.(?:disco\.internal|consul)\.?)?(?::[0-9]+)?\Z")
-_LIST_BYTES, _ENDPOINT_BYTES, _ROW_BYTES = (
-    1_200,
-    500,
-    16,
-)  # estimates of the memory of a cached service
+# Estimates of the memory of a cached service.
+_LIST_BYTES, _ENDPOINT_BYTES, _ROW_BYTES = 1_200, 500, 16
 # A name is split only so near to its ends. No native service name has more than 64 labels.
 _TAG_LABELS, _SERVICE_LABELS = 8, 64
 
