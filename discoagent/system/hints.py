@@ -15,14 +15,6 @@ def why_hint(name: str, remote: str | None = None) -> str:
     return hint if remote is None else f"on a host of datacenter {remote}, {hint}"
 
 
-def kept_hint(node: str = "NODE") -> str:
-    """Return why the instances of a node that is down are listed, and how to remove them."""
-    return (
-        "the port still accepts connections, and the service has no other usable instance; "
-        f"to remove it, stop it or run `discoctl forget {as_argument(node)}`"
-    )
-
-
 def most_similar(word: str, known: Iterable[str]) -> str | None:
     """Return the command or option that an unknown word probably means, or None."""
     from difflib import get_close_matches  # only a mistake needs its memory

@@ -97,6 +97,12 @@ def test_discoctl_says_what_is_kept_and_how_to_remove_it(kept, line, code):
     assert done.code == code
 
 
+def test_why_begins_with_the_state_that_list_shows(kept):
+    done = ctl("--socket", kept.cluster["a"].socket, "why", "db")
+
+    assert "is suspect" in done.out.splitlines()[0]
+
+
 def test_the_server_sees_no_connection(kept):
     kept.server.settimeout(2.5)  # two further attempts
 

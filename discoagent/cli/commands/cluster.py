@@ -218,7 +218,7 @@ def forget(options: GlobalOptions, node: str) -> int:
     printer = options.printer()
     with options.disco() as disco:
         found = disco.forget(node)
-    printer.value(found, [("", f"{node} is forgotten; it was {found['state']}")])
+    printer.value(found, [("", f"{node} is forgotten; its last state was {found['state']}")])
     return 0
 
 

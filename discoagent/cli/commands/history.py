@@ -1,7 +1,7 @@
 """The commands that read the event log of this node's agent: `history at why`."""
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING
 
@@ -18,13 +18,13 @@ from discoagent.cli.command import (
     usual_timeout,
     whole_number,
 )
-from discoagent.cli.commands.find import list_command
+from discoagent.cli.commands.find import kept_remark, list_command
 from discoagent.cli.output import Printer
 from discoagent.cli.views import When, check_line, owner, plain, span
 from discoagent.client import calls, long_lists
-from discoagent.errors import DiscoError, NoInstance
-from discoagent.model.instance import DRAINING, KEPT_REASON, MAINT, Event, Instance, JsonView
-from discoagent.system.hints import as_argument, kept_hint
+from discoagent.errors import DiscoError, InvalidRequest, NoInstance
+from discoagent.model.instance import DRAINING, MAINT, Event, Instance, JsonView
+from discoagent.system.hints import as_argument
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -188,18 +188,12 @@ def why(options: GlobalOptions, what: str) -> int:
             return _why_instance(printer, disco, what)
         printer.value(found, _summary(found, printer.when), found["state"])
         if printer.format in ("table", "wide"):
-            if found["state"] == "down":
-                _explain_kept(printer, disco.list(node=what))
+            if found["state"] == "down" and (remark := kept_remark(disco.list(node=what))):
+                printer.line(remark)
             for change in found["changes"]:
                 _print_change(printer, change)
             _name_namesake(printer, disco, what)
     return 0
-
-
-def _explain_kept(printer: Printer, instances: Iterable[Instance]) -> None:
-    for it in instances:
-        if it.reason == KEPT_REASON:
-            printer.line(f"{it.name} is kept although its node is down: {kept_hint(it.node)}")
 
 
 def _name_namesake(printer: Printer, disco: "Disco", node: str) -> None:
@@ -228,6 +222,8 @@ def _node(disco: "Disco", name: str) -> "WhyResult | None":
 
 
 def _why_instance(printer: Printer, disco: "Disco", name: str) -> int:
+    is_table = printer.format in ("table", "wide")
+    listed = _listed(disco, name) if is_table else None  # an event lacks the state of its node
     try:
         events = disco.why_instance(name)
     except NoInstance as error:
@@ -239,17 +235,23 @@ def _why_instance(printer: Printer, disco: "Disco", name: str) -> int:
             "`discoctl services` and `discoctl members` list the names",
             field="id",
         ) from None
-    if printer.format in ("table", "wide"):
-        last = events[-1]
-        state = last.instance.state if last.instance else "removed"
+    about = events[-1].instance
+    if listed and about and listed.name == about.name and (remark := kept_remark([listed])):
+        lines = [("", f"{listed.name} is {listed.state}"), ("Because", remark)]
+        printer.block(lines, listed.state)
+    elif is_table:
+        state = about.state if about else "removed"
         printer.block(_because(events, printer.when, is_older=disco.missing is not None), state)
     printer.events(events)
     _name_others(printer, disco, name)
-    code = finish(printer, disco)
-    if printer.format in ("table", "wide") and (about := events[-1].instance):
-        siblings = disco.list(about.service, node=about.node)  # an event lacks the node's state
-        _explain_kept(printer, (it for it in siblings if it.id == about.id))
-    return code
+    return finish(printer, disco)
+
+
+def _listed(disco: "Disco", name: str) -> Instance | None:
+    try:
+        return disco.get(name)
+    except (NoInstance, InvalidRequest):  # the event log gives the better error
+        return None
 
 
 def _because(events: Sequence[Event], when: When, *, is_older: bool) -> Iterator[tuple[str, str]]:

@@ -116,7 +116,7 @@ def test_forget(stub_socket: str, ask: Ask) -> None:
     """The exit code is 0 with the former state, and 4 if the node is alive."""
     with Stub(stub_socket, forgets):
         answer = ask("forget", "c")
-        assert (answer.code, answer.out) == (0, "c is forgotten; it was restarting\n")
+        assert (answer.code, answer.out) == (0, "c is forgotten; its last state was restarting\n")
         answer = ask("forget", "c", "-o", "json")
         assert answer.json == {"node": "c", "state": "restarting"}
         assert faults(answer.json, "forgotten") == []
