@@ -128,6 +128,8 @@ def test_words_and_names(shell: Shell) -> None:
         ("list --node=", "--node=node-a"),
         ("list -o jsonl wo", "worker"),
         ("list --node n", "node-a"),
+        ("traffic pause wo", "worker"),
+        ("traffic weight web 5 --node n", "node-a"),
         ("broadcast lo", "lobby"),
         ("listen cache lo", "lobby"),
         ("get web/", "web/web-80@node-a"),
