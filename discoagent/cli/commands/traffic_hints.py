@@ -27,8 +27,11 @@ def traffic_hint(
             raise
         service, node = place
         words = [service or "SERVICE", str(weight)] if weight else [service] if service else []
-        command = " ".join(["discoctl traffic", action, *words, "--node", node])
-        text = f"{error}; from any host: `{command}`"
+        if action == "resume":  # needs the exact selector of a rule, and there may be none
+            lead, words = "a pause can be ended from any host; see", ["list", *words]
+        else:
+            lead, words = "from any host:", [action, *words, "--node", node]
+        text = f"{error}; {lead} `discoctl traffic {' '.join(words)}`"
         raise type(error)(text, kind=error.kind, field=error.field) from error
 
 

@@ -68,6 +68,23 @@ def test_the_list_has_the_shares_also_of_an_empty_service(ask):
     assert [it[-1] for it in shares()] == ["0.0%", "0.0%"]
 
 
+def test_of_many_other_rules_the_pauses_and_a_few_weights_are_named(ask, disco):
+    tags = list("stuvwxyz")
+    disco.register("api", port=82, tags=tags)
+    for tag in tags:
+        disco.weight_traffic("api", 2, tag=tag)
+    disco.pause_traffic("api", tag="z")
+
+    remarks = ask("traffic", "weight", "api", "3").err.splitlines()
+
+    assert [it.split(": ")[-1] for it in remarks] == [
+        "pause api --tag z",
+        *(f"weight 2 api --tag {it}" for it in "stuv"),
+        "see `discoctl traffic list`",
+    ]
+    assert "4 more" in remarks[-1]
+
+
 def test_a_silent_node_is_exit_5_but_not_for_the_list(ask, cluster, disco):
     cluster["b"].signal(signal.SIGSTOP)
     try:
@@ -106,10 +123,10 @@ with discoagent.Disco() as disco:
     ("typed", "named"),
     [
         ("maint on api/api-81@b", "pause api --node b"),
-        ("maint off api-81", "resume api --node b"),
+        ("maint off api-81", "list api"),
         ("maint on b", "pause --node b"),
         ("drain api-81", "pause api --node b"),
-        ("drain c --undo", "resume --node c"),
+        ("drain c --undo", "list"),
         ("update api-81 --weight 5", "weight api 5 --node b"),
         ("update b --weight 5", "weight SERVICE 5 --node b"),
         ("update api-81 --port 5", None),
