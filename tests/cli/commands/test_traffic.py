@@ -68,6 +68,25 @@ def test_the_list_has_the_shares_also_of_an_empty_service(ask):
     assert [it[-1] for it in shares()] == ["0.0%", "0.0%"]
 
 
+def test_the_shares_of_instances_with_tags_of_their_own_are_grouped_by_the_rules(ask, disco):
+    for number in range(19):
+        disco.register("api", port=100 + number, tags=["blue", f"shard-{number}"])
+    ask("traffic", "weight", "api", "4", "--tag", "blue")
+
+    table = ask("traffic", "list").out.split("\n\n")[1]
+
+    assert [it.split()[1:] for it in table.splitlines()[1:]] == [
+        ["-", "passing", "1", "1", "1.2%"],
+        ["blue", "passing", "4", "20", "98.8%"],
+    ]
+
+
+def test_two_nodes_are_refused_and_none_is_paused(ask, disco):
+    answer = ask("traffic", "pause", "api", "--node", "a", "--node", "b")
+
+    assert (answer.code, disco.traffic()["rules"]) == (2, [])
+
+
 def test_of_many_other_rules_the_pauses_and_a_few_weights_are_named(ask, disco):
     tags = list("stuvwxyz")
     disco.register("api", port=82, tags=tags)
