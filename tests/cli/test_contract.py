@@ -334,13 +334,12 @@ def test_an_unknown_output(ask: Ask) -> None:
     assert "`discoctl schema` lists all" in ask("schema", "dev").err
 
 
-def test_the_page_of_all_outputs(ask: Ask) -> None:
-    """The page of the manual explains each field, in plain words."""
+def test_the_page_of_outputs(ask: Ask) -> None:
+    """The page of the manual explains each field of the main outputs, in plain words."""
     text = ask("manual", "outputs").out
 
-    assert "| `discoctl list` | array of [instance](#instance) |" in text
-    assert "| `kind` | `process`, `lease`, `static` |" in text
-    assert "| `nodes.state` | `same`, `behind`, `silent` |" in text
+    assert "| `port` | integer or null | port to connect to;" in text
+    assert "| `state` | `passing`, `warning`, `critical`," in text
 
 
 def test_every_command_has_its_schema() -> None:

@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 import dns.message
 import dns.query
-from websockets.sync.client import connect
 
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS
 from discoagent.model.cluster_key import ClusterKey, write_new
@@ -91,6 +90,8 @@ def _registration(world: World) -> Step:
 
 
 def _web_socket(world: World) -> Step:
+    from websockets.sync.client import connect  # only the group `doors` has it
+
     url = f"ws://127.0.0.1:{world.http.connection.port}/v1/socket/websocket?vsn=2.0.0"
 
     def join() -> None:
