@@ -1,7 +1,5 @@
 """Traffic rules in the simulator: stories and random worlds."""
 
-from dataclasses import replace
-
 import pytest
 
 from discoagent.core.traffic import Selector
@@ -10,6 +8,13 @@ from discoagent.sim.model import BodyReader
 from discoagent.sim.profile import RULED, Knobs, Profile
 from discoagent.sim.world import World
 from tests.soak import in_soak
+
+# Worlds that fail for reasons other than the rules. `discoctl sim --seed` replays them.
+OPEN_FAULTS = {
+    200_122: "a host that has lost all peers and its new clone each expect the other to end",
+    200_153: "a clone rises to the incarnation of its original, whose address another host has",
+    200_774: "after suspensions of all hosts, a node returns that is still suspended",
+}
 
 
 def cluster(**profile):
@@ -52,9 +57,8 @@ def test_a_newcomer_shows_no_step_from_before_it_had_the_rules():
     ("first", "count"), [(0, 8), *(in_soak(it, 50) for it in range(8, 1_000, 50))]
 )
 def test_random_worlds(first, count):
-    """Without clones, whose conflicts over a name do not depend on the rules."""
     seeds = range(RULED + first, RULED + first + count)
-    reports = [run_seed(it, profile=replace(Profile.swarm(it), clones=0.0)) for it in seeds]
+    reports = [run_seed(it) for it in seeds if it not in OPEN_FAULTS]
 
     assert [(it.seed, str(it.failure)) for it in reports if it.failure] == []
     assert any(it.sent.get("TrafficRules") for it in reports)
