@@ -192,7 +192,7 @@ def test_a_host_is_set_up_by_the_documented_commands(tmp_path: Path) -> None:
         (MANUAL / f"{it}.md").read_text() for it in ("operating", "containers")
     )
     by_itself = containers.split("\n## Let a container register itself\n")[1].split("\n## ")[0]
-    with_pip = operating.split("\n## Install with pip\n")[1]
+    with_pip = operating.split("\n## Install with pip\n")[1].split("\n## Joining without")[0]
     script = commands(with_pip + by_itself)
     in_readme = commands(README.read_text().split("**On other systems**")[1])
     assert set() < set(in_readme) <= set(script)
