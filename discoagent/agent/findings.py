@@ -24,7 +24,7 @@ class Finding(NamedTuple):
     advice: str = ""
 
 
-def first_names(names: Collection[str]) -> str:
-    """Return the first few names for a finding, and the number of the others."""
-    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
-    return ", ".join(sorted(names)[:NAMES_MAX]) + more
+def first_names(names: Collection[str], most: int = NAMES_MAX) -> str:
+    """Return the first few names for a finding or the log, and the number of the others."""
+    more = f" and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(sorted(names)[:most]) + more

@@ -3,10 +3,11 @@
 The sync then extends their timeouts. If the first sync takes long, the log says why.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
 
 from discoagent.agent.driver import Driver
+from discoagent.agent.findings import first_names
 from discoagent.agent.local_api.replies import Readiness
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
@@ -57,19 +58,15 @@ class Transfers:
         seconds = now - self._awaiting_sync_since
         if seconds < SLOW_SECONDS or not (missing := self._driver.replica.missing()):
             return
-        text = f"not ready yet: the entries of {_format_names(missing)} are still missing"
+        text = f"not ready yet: the entries of {first_names(missing, NAMED_MAX)} are still missing"
         if self._sending_nodes:
             rate = self._received_bytes * 8 / seconds / 1000
             why = (
-                f"they arrive from {_format_names(self._sending_nodes)} at about {rate:,.0f} kbit/s"
+                f"they arrive from {first_names(self._sending_nodes, NAMED_MAX)} "
+                f"at about {rate:,.0f} kbit/s"
             )
             remedy = "wait, or reduce the other traffic on that link"
         else:
             why = "the answers are late or do not come"
             remedy = "check the load of this host and of those nodes, and the network between them"
         self._slow_sync_warning.report("sync", f"{text} after {seconds:.0f} s, and {why}", remedy)
-
-
-def _format_names(nodes: Collection[str]) -> str:
-    more = f" and {len(nodes) - NAMED_MAX} more" if len(nodes) > NAMED_MAX else ""
-    return ", ".join(sorted(nodes)[:NAMED_MAX]) + more
