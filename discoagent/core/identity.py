@@ -10,6 +10,7 @@ from discoagent.core.effects import (
     HelloRefused,
     KeyReplaced,
     NodeState,
+    Send,
 )
 from discoagent.core.entry import ReplicaId
 from discoagent.core.greeter import Greeter
@@ -19,9 +20,11 @@ from discoagent.core.messages import (
     Envelope,
     Heartbeat,
     Hello,
+    MemberReport,
     Notice,
     Refusal,
     RefusalKind,
+    Standing,
     Welcome,
 )
 from discoagent.core.peer import PRESENT, Peer
@@ -86,6 +89,8 @@ class Identities:
         """Count a message that is not admitted; answer a Hello with the reason."""
         members, message, sender = self._members, envelope.message, envelope.sender
         members.counters["other-key" if envelope.key else "elsewhere"] += 1
+        if isinstance(message, Welcome) and sender is not None:
+            return self._report_copy(message, sender, now)
         if not isinstance(message, Hello) or sender is None:
             return []
         peer = members.peers[sender.node]
@@ -106,6 +111,18 @@ class Identities:
             refusal.kind, message.endpoint, sender, message.cluster, text, by_us=True
         )
         return [Answer(sender, refusal), note]
+
+    def _report_copy(self, welcome: Welcome, sender: ReplicaId, now: float) -> list[Effect]:
+        """Tell a peer if its incarnation has answered at another endpoint too.
+
+        That agent may never send a Hello. If it is ahead, the peer takes a higher incarnation.
+        """
+        members = self._members
+        peer = members.peers[sender.node]
+        if sender != peer.replica or not members.is_name_taken(sender, welcome.endpoint, now):
+            return []
+        report = MemberReport(sender, welcome.endpoint, welcome.clock, Standing.ALIVE, 0)
+        return [Send((peer.endpoint,), Notice(report))]
 
     def bind(self, envelope: Envelope) -> list[Effect]:
         """Bind the sender's name to its key, once the message was processed."""

@@ -48,6 +48,8 @@ class NameConflictResolver:
             return self._greeter.greet_unless_pending(hello.endpoint, now)
         elif not clone_has_joined and (has_joined or is_higher):  # our refusal ends the clone
             self._last_clone, self._yields_to_last_clone = clone, False
+        elif clone == self._last_clone:  # it has joined since, so its refusal counts again
+            self._last_clone = None
         return []
 
     def conflict_with_namesake(

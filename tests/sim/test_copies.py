@@ -186,6 +186,27 @@ def test_a_clone_with_the_same_incarnation(keys: bool) -> None:
     assert world.shown("a") == world.shown("c")
 
 
+def test_a_clone_with_the_same_incarnation_that_only_answers():
+    """It has no reason to send a Hello, and no peer subscribes to its heartbeats."""
+    world = World(1, Profile(keys=True, full_disks=True))
+    for name in "ab":
+        world.start(name, seeds=())
+    world.run(5)
+    world.stop("b")
+    clone = world.clone("b", seeds=())
+    world.start("b", seeds=("a",))
+    world.register("b", "web", "ahead")
+    world.run(5)
+    assert world.replica("b").id == world.replica(clone).id
+    world.crash("a")
+    world.start("new", seeds=(clone,))
+    world.run(5)
+
+    world.hosts["new"].seeds = (world.seed_of("b"),)
+
+    world.until(lambda: world.hosts[clone].name_refused or world.hosts["b"].name_refused, within=30)
+
+
 @pytest.mark.parametrize("full_disks", [False, True], ids=["higher", "same"])
 def test_a_suspect_that_answers_keeps_its_name_against_a_clone(full_disks):
     """Its state changes only at the next tick, but the clone's Hello is answered at once."""
@@ -291,6 +312,20 @@ def test_a_host_and_its_clone_without_peers_refuse_each_other() -> None:
     world.run(15)
 
     assert (world.hosts["a"].running, clone.name_refused) == (True, True)
+
+
+def test_a_clone_without_peers_ends_once_its_original_has_joined():
+    """The clone is the older one, so the original's first Hello had the worse claim."""
+    world = three(names="ab")
+    world.stop("b")
+    clone = world.clone("b", seeds=("b",))
+    world.partition({clone}, {"a"})
+    world.run(0.1)
+    world.start("b", seeds=(clone, "a"))
+
+    world.until(lambda: world.hosts[clone].name_refused, within=30)
+    world.settle()
+    assert world.shown("a") == ["web/a@a", "web/b@b"]
 
 
 def test_only_the_advertised_endpoint_can_show_a_namesake_there() -> None:
