@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from math import inf
 
 from discoagent.core.effects import (
     Effect,
@@ -287,11 +288,14 @@ def additions_have_reasons(step: Step) -> None:
         if node not in step.members.peers:  # this node, or one that the same step has forgotten
             continue
         profile, bound = step.world.profile, _shown_at_most(step)
+        replica = step.members.peers[node].replica
+        # A node that was forgotten returns by its Hello, which a cut may have delayed.
+        learned = step.observer.learned.get(replica, -inf)
+        is_new = step.world.now - learned < step.host.timing.down_after
         if profile.late or profile.clogs:  # heartbeats may be as old as the longest delay
             bound += profile.clog_lasts or profile.outage
-        elif returned:
+        elif returned and not is_new:
             bound = step.host.timing.suspect_after / step.host.rate + SLACK + 4 * profile.latency[1]
-        replica = step.members.peers[node].replica
         silence = step.world.now - max(_last_active(it, replica) for it in _hosts_of(step, node))
         if step.world.now - step.world.model.rolled_back < _shown_at_most(step):
             continue  # the restored agent reports what was true at the time of its snapshot

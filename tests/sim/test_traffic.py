@@ -9,13 +9,6 @@ from discoagent.sim.profile import RULED, Knobs, Profile
 from discoagent.sim.world import World
 from tests.soak import in_soak
 
-# Worlds that fail for reasons other than the rules. `discoctl sim --seed` replays them.
-OPEN_FAULTS = {
-    200_122: "a host that has lost all peers and its new clone each expect the other to end",
-    200_153: "a clone rises to the incarnation of its original, whose address another host has",
-    200_774: "after suspensions of all hosts, a node returns that is still suspended",
-}
-
 
 def cluster(**profile):
     world = World(0, Profile(rules=1.0, **profile))
@@ -57,8 +50,7 @@ def test_a_newcomer_shows_no_step_from_before_it_had_the_rules():
     ("first", "count"), [(0, 8), *(in_soak(it, 50) for it in range(8, 1_000, 50))]
 )
 def test_random_worlds(first, count):
-    seeds = range(RULED + first, RULED + first + count)
-    reports = [run_seed(it) for it in seeds if it not in OPEN_FAULTS]
+    reports = [run_seed(it) for it in range(RULED + first, RULED + first + count)]
 
     assert [(it.seed, str(it.failure)) for it in reports if it.failure] == []
     assert any(it.sent.get("TrafficRules") for it in reports)
