@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.api import protocol
-from discoagent.api.socket_path import check_path
+from discoagent.api.socket_path import PATH_BYTES_MAX, check_path
 from discoagent.api.zmtp import MessageReader
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused
 from discoagent.system import accounts, safe_paths
@@ -94,20 +94,27 @@ class Listener:
         self._lock = SocketLock(path)
         self.follows_crash = self._lock.follows_crash
         try:
-            self.socket = self._bind()
+            self.socket = self._bind(patience=None)
         except BaseException:
             self._lock.release()
             raise
-        self._give_to_group(patience=None)
 
-    def _bind(self) -> socket.socket:
+    def _bind(self, patience: float | None = 0.0) -> socket.socket:
+        gid = self._look_up_group(patience)
+        # The group's members would be refused until it has the file, so that is renamed after.
+        draft = f"{self.path}.new"
+        if gid in (None, os.getegid()) or len(os.fsencode(draft)) > PATH_BYTES_MAX:
+            draft = self.path
+        _check_free(draft)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         former = os.umask(0o777 & ~self._mode)  # so that it never has another mode
         try:
             with contextlib.suppress(FileNotFoundError):
-                os.unlink(self.path)  # left by a killed agent: we have the lock
-            listener.bind(self.path)
+                os.unlink(draft)  # left by a killed agent: we have the lock
+            listener.bind(draft)
             listener.listen(BACKLOG)
+            self._give_to_group(draft, gid)
+            os.rename(draft, self.path)
         except OSError as error:
             listener.close()
             raise Refused(
@@ -119,25 +126,33 @@ class Listener:
             os.umask(former)
         return listener
 
-    def _give_to_group(self, patience: float | None = 0.0) -> None:
-        """Give the socket to its group. If the group does not exist, this is only logged."""
+    def _look_up_group(self, patience: float | None = 0.0) -> int | None:
+        """Return the id of the socket's group. If it is not known, this is only logged."""
         path, group = self.path, self._group
         self._faults.end("group")
         self._awaits_group = False
         if not group:
-            return
+            return None
         try:
-            if (found := accounts.group_named(group, patience)) is not None:
-                os.lchown(path, -1, found.gr_gid)
-            else:
-                text = "socket: there is no group %r, so %s belongs to uid %d and its group"
-                _log.info(text, group, path, os.geteuid())
+            found = accounts.group_named(group, patience)
         except accounts.UnansweredError as error:
             self._awaits_group = True
             text = f"socket: cannot give {path} to its group yet: {error.strerror}"
             self._faults.report("group", text, accounts.REMEDY)
+            return None
+        if found is None:
+            text = "socket: there is no group %r, so %s belongs to uid %d and its group"
+            _log.info(text, group, path, os.geteuid())
+            return None
+        return found.gr_gid
+
+    def _give_to_group(self, file: str, gid: int | None) -> None:
+        if gid is None:
+            return
+        try:
+            os.lchown(file, -1, gid)
         except OSError as error:
-            text = f"socket: cannot give {path} to group {group!r}: {error.strerror}"
+            text = f"socket: cannot give {self.path} to group {self._group!r}: {error.strerror}"
             remedy = "add the agent's user to that group or set `socket_group`, then restart it"
             self._faults.report("group", text, remedy)
 
@@ -153,7 +168,7 @@ class Listener:
         else:
             self._faults.end("lost")
             if self._awaits_group:
-                self._give_to_group()
+                self._give_to_group(self.path, self._look_up_group())
         return True
 
     def renew(self) -> None:
@@ -168,7 +183,6 @@ class Listener:
             return
         self.socket.close()
         self.socket = listener
-        self._give_to_group()
         text = f"socket: {self.path} was removed: created it again"
         self._removals.report(None, text, "keep the programs that clean up away from its directory")
 

@@ -2,11 +2,16 @@
 
 import grp
 import os
+import socket
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from discoagent.agent.local_api.socket import Listener
+from discoagent.api.socket_path import PATH_BYTES_MAX
 from discoagent.errors import Conflict, InvalidRequest, Refused
+from discoagent.system import accounts
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.machines.probes import own_group
 
@@ -110,3 +115,20 @@ def test_mode_and_group() -> None:
         with start_agent(directory, settings=settings) as agent:
             found = Path(agent.socket).stat()
             assert (found.st_mode & 0o7777, found.st_gid) == (0o660, group.gr_gid)
+
+
+@pytest.mark.parametrize("room", [40, 0], ids=["usual", "longest path"])
+def test_a_socket_appears_with_its_group(room, monkeypatch):
+    """Or the members of the group would be refused for a moment at each restart."""
+    group = grp.struct_group(("team", "x", os.getegid() + 1, []))
+    monkeypatch.setattr(accounts, "group_named", lambda *_: group)
+    with scratch_directory() as directory:
+        path = f"{directory}/a".ljust(PATH_BYTES_MAX - room, "a")
+        was_visible = []
+        monkeypatch.setattr(os, "lchown", lambda *_: was_visible.append(os.path.lexists(path)))
+
+        with closing(Listener(path, group="team")), socket.socket(socket.AF_UNIX) as client:
+            client.connect(path)
+
+        assert was_visible == [not room]
+        assert list(directory.iterdir()) == []
