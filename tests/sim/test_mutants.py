@@ -240,7 +240,7 @@ def a_late_heartbeat_revives_who_left(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(seeds_from(3))
-@mutants.found_in_world(seed=59, check="additions have reasons")
+@mutants.found_in_world(seed=70, check="additions have reasons")
 def a_report_revives_the_down(patch: pytest.MonkeyPatch) -> None:
     """Any report brings back a node that is down, however old its last sign is."""
 

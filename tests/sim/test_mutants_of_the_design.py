@@ -186,7 +186,7 @@ def no_back_off(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(seeds_from(110))
-@mutants.found_in_world(seed=79, check="chains are their owners history")
+@mutants.found_in_world(seed=186, check="chains are their owners history")
 def no_clock_floor(patch: pytest.MonkeyPatch) -> None:
     """A peer that is behind may complete a scan that another peer began."""
 
