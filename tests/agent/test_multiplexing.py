@@ -55,6 +55,7 @@ def agent():
         config.write_text('socket_mode = "0666"\n[policy]\nlisten = { secret = [] }\n')
         flags = ["--config", str(config)]
         with start_agent(directory, program=few_topics.__name__, arguments=flags) as agent:
+            agent.wait_caught_up()  # or that event would come between the expected ones
             yield agent
 
 

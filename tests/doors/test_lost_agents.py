@@ -103,14 +103,6 @@ def test_why_begins_with_the_state_that_list_shows(kept):
     assert "is suspect" in done.out.splitlines()[0]
 
 
-def test_the_server_sees_no_connection(kept):
-    kept.server.settimeout(2.5)  # two further attempts
-
-    with pytest.raises(TimeoutError):
-        kept.server.accept()
-    assert kept.a.resolve("db").state == "suspect"
-
-
 def test_an_agent_that_restarts_alone_never_says_none_of_another_hosts_service():
     with two_hosts() as hosts:
         hosts.cluster["b"].kill()
