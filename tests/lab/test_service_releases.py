@@ -1,4 +1,4 @@
-"""Units registered under the previous release, as a second host sees them over an upgrade."""
+"""Units, doors and a template of the previous release, over an upgrade and a rollback."""
 
 import contextlib
 import json
@@ -8,15 +8,15 @@ import time
 import pytest
 
 from discoagent import __version__
-from tests.agent.restarting import Witness
-from tests.lab import netlab
+from tests.agent.restarting import Witness, told
+from tests.lab import consumers, netlab
 from tests.lab.documented import CLONES, bare_host, block, blocks
 from tests.lab.fleet import SOCKET
 from tests.lab.installed import installed
 from tests.lab.packages import AS_A_SERVER, INSTALL, SET_UP, built, packaged_host
 from tests.lab.registering import CONFIG, LOSSES, RESTART, invocations, shell
 from tests.lab.test_service_package import COMPATIBILITY, KEY, UNITS, Peer
-from tests.lab.test_service_upgrade import ROLLBACK, UPGRADE
+from tests.lab.test_service_upgrade import UPGRADE
 from tests.lab.waiting import until
 from tests.manual.documents import README
 from tests.package.building import build
@@ -26,6 +26,18 @@ pytestmark = [pytest.mark.lab, pytest.mark.soak, pytest.mark.timeout(900)]
 
 SERVICES = ("cache", "db", "web")
 HEALED = dict.fromkeys(SERVICES, "passing")
+# The owner of the check's command makes the agent need a drop-in.
+API = f"""
+discoctl install-units --drop-in 10-owners.conf
+echo '[[service]]
+name = "api"
+id = "api"
+port = {consumers.PORT}
+user = "nobody"
+check = [{{ exec = ["test", "secret"] }}]' > /etc/discoagent/services.d/api.toml
+{RESTART}
+discoctl wait api
+"""
 
 
 @contextlib.contextmanager
@@ -46,7 +58,8 @@ def with_pip(lab, tmp_path, _):
     with bare_host(tmp_path, lab.command(1, [])) as host:
         host.do(AS_A_SERVER)
         host.do(block(README, "On your hosts", 2), f"{CLONES}/{PREVIOUS}")
-        yield host, f"cd {CLONES}/today\n{UPGRADE}", f"cd {CLONES}/{PREVIOUS}\n{ROLLBACK}"
+        host.do("/opt/discoagent/bin/pip install -q h2")  # the extra `xds`
+        yield host, f"cd {CLONES}/today\n{UPGRADE}", f"cd {CLONES}/{PREVIOUS}\n{UPGRADE}"
 
 
 def seen(host, node):
@@ -63,6 +76,7 @@ def test_an_upgrade_undoes_nothing_and_the_units_then_heal(
         netlab.NetLab(2) as lab,
         installation(lab, tmp_path, tmp_path_factory) as (host, upgrade, rollback),
     ):
+        host.do(API + consumers.SET_UP)
         for name in SERVICES:
             host.write(f"{UNITS}/{name}.service", "[Service]\nExecStart=sleep infinity\n")
             host.do(f"systemctl start {name}; systemctl enable --now discoagent-register@{name}")
@@ -72,7 +86,7 @@ def test_an_upgrade_undoes_nothing_and_the_units_then_heal(
         tree = {KEY: host.path(KEY).read_text()}
         with installed(config=config, tree=tree, within=lab.command(2, [])) as other:
             other.check("systemctl", "start", "discoagent")
-            changing_the_release_undoes_nothing(host, other, upgrade, rollback)
+            changing_the_release_undoes_nothing(lab, host, other, upgrade, rollback)
             each_loss_heals(host, other, upgrade)
 
 
@@ -80,18 +94,30 @@ def status(host):
     return json.loads(host.do("discoctl status -o json"))
 
 
-def changing_the_release_undoes_nothing(host, other, upgrade, rollback):
+def changing_the_release_undoes_nothing(lab, host, other, upgrade, rollback):
     node, before = status(host)["node"], invocations(host)
     expected = {"cache": "passing", "db": "maint", "web": "passing"}
     until(lambda: seen(other, node) == expected, "the three services")
+    answers = consumers.answers(lab, 1)
+    assert list(answers.values()) == [[f"{lab.ipv4(1)}:{consumers.PORT}"]] * 3
+    reloads = until(lambda: consumers.reloads(host), "the rendered file")
     steps = ((upgrade, __version__), (rollback, PREVIOUS.version), (upgrade, __version__))
     with Witness(str(other.path(SOCKET))) as witness:
         peer = Peer(host, witness)
-        for commands, version in steps:
+        for marks, (commands, version) in enumerate(steps, 1):
+            runs = consumers.runs(host)
             host.do(commands)
+            # 0.19.0 replicates the arguments of a check. This can go after 0.20.0.
+            assert told(witness.until("updated", "api")) == []
+            witness.events.pop(0)
             peer.saw_nothing()
             assert (status(host)["version"], invocations(host)) == (version, before)
             until(lambda: seen(other, node) == expected, "the same states")
+            assert consumers.runs(host).isdisjoint(runs)
+            assert consumers.answers(lab, 1) == answers
+            reloads.append(f"1 api, {marks} marks")
+            until(lambda: reloads[-1] in consumers.reloads(host), "the rendered mark")
+            assert consumers.reloads(host) == reloads
 
 
 def each_loss_heals(host, other, upgrade):
