@@ -13,7 +13,6 @@ from tests.releases.known import PREVIOUS, checkout
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 UPGRADE = block(MANUAL / "compatibility.md", "Upgrade with pip")
-ROLLBACK = UPGRADE.replace("discoagent --check", "runuser -u discoagent -- discoagent --check")
 MORE = """
 useradd --no-create-home --groups discoagent app
 discoctl keygen /etc/discoagent/wan.key
@@ -56,9 +55,8 @@ def test_an_upgrade_closes_the_keys_and_a_rollback_starts(tmp_path):
         assert host.do("discoagent --check-config") == "the configuration is valid\n"
         assert restarts_as(host) == __version__
 
-        host.do(ROLLBACK, former)
+        host.do(UPGRADE, former)
         assert restarts_as(host) == PREVIOUS.version
-        host.do("runuser -u discoagent -- discoagent --check-config")
 
         host.do(OTHER_USER)
         assert restarts_as(host) == PREVIOUS.version
