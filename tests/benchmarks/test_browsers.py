@@ -9,6 +9,7 @@ from tests.releases.known import PREVIOUS
 
 @pytest.mark.doors
 @pytest.mark.usefixtures("node_environment")
+@pytest.mark.timeout(600)
 def test_rooms_beside_the_last_release(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

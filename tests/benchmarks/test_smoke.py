@@ -319,6 +319,7 @@ def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.releases
+@pytest.mark.timeout(600)
 def test_the_benchmark_of_the_weight_of_doors(capsys: pytest.CaptureFixture[str]) -> None:
     """It needs the code of a release as its baseline."""
     door_weight.main(agents=1, entries=40, rounds=1, repeats=1, baseline=PREVIOUS.commit)

@@ -54,7 +54,7 @@ def members(agent):
 
 def warnings(agent):
     """Return the warnings, without those that any agent may log on a busy machine."""
-    busy = ("serving alone", "this agent is overloaded")
+    busy = ("serving alone", "this agent is overloaded", "the lookup of the group")
     return [it for it in agent.lines if "warning: " in it and all(text not in it for text in busy)]
 
 

@@ -206,12 +206,18 @@ def test_wait_for_tags(a: Agent, disco: Disco, ask: Ask) -> None:
     green = ("wait", "web", "--tag", "green", "--tag", "v2")
 
     assert ask(*green, "--gone") == (0, "", "")
-    assert "web with the tags green, v2: no instances;" in ask(*green, "--timeout", "200ms").err
     with started(*green, "-o", "name", "--socket", a.socket) as wait:
         disco.update("w2", tag="v2")
         assert wait.communicate(timeout=ANSWER_SECONDS)[0] == "web/w2@a\n"
     assert [it.id for it in disco.wait("web", tag="blue")] == ["w1"]
     assert ask("wait", "web", "--tag", "").code == 2
+
+
+@pytest.mark.usefixtures("disco", "answers_in_time", "present_in_time")
+def test_a_wait_that_times_out_names_its_tags(ask: Ask) -> None:
+    answer = ask("wait", "web", "--tag", "green", "--tag", "v2", "--timeout", "200ms")
+
+    assert "web with the tags green, v2: no instances;" in answer.err
 
 
 def others_asked(disco: Disco, requests: int) -> None:
