@@ -103,6 +103,7 @@ def test_a_watch_learns_that_a_rollback_has_undone_a_pause(code_of):
         host = site.host("a").start(TODAY)
         host.ask("register", service="api", lifetime=["static"])
         host.ask("change-traffic", action="pause", service="api", force=True)
+        host.wait_caught_up()  # a step that changes no stored entry
         with Raw(host.socket) as raw:
             token = raw.watch("api").until(lambda it: it.kind == "synced").token
         host.stop()
