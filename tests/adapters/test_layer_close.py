@@ -102,5 +102,5 @@ async def test_a_close_without_an_agent_ends_and_logs_the_jobs(layer_at, monkeyp
         await layer.close()
 
         assert "closed with 3 unread messages for channel jobs" in caplog.text
-        with start_agent(directory) as agent, Disco(agent.socket) as disco:
+        with start_agent(directory) as agent, Disco(agent.socket, timeout=DEADLINE) as disco:
             await until(lambda: not disco.tracked(Topics(layer.prefix).readers))

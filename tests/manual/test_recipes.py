@@ -68,7 +68,10 @@ def test_a_job_runs_on_one_host_and_moves_with_its_instance(cluster, tmp_path, p
         options = {"cwd": tmp_path, "env": environment, "timeout": DEADLINE}
         return subprocess.check_output(["sh", "-c", script], **options) == b"ran\n"
 
-    with Disco(cluster["a"].socket) as a, Disco(cluster["b"].socket) as b:
+    with (
+        Disco(cluster["a"].socket, timeout=DEADLINE) as a,
+        Disco(cluster["b"].socket, timeout=DEADLINE) as b,
+    ):
         clients = {"a": a, "b": b}
         assert not any(map(runs_on, clients))
         for disco in clients.values():

@@ -6,7 +6,7 @@ from discoagent import Disco
 from tests.adapters.layers import Program
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.releases
 
@@ -20,7 +20,7 @@ def test_it_takes_the_unread_jobs(code_of):
         new.ask("view", "jobs", -1)
         new.ask("send", "jobs", 0, 10)
         assert old.ask("receive", "jobs", 1) == [0]  # by a handover; it is a reader now
-        with Disco(b.socket) as disco:
+        with Disco(b.socket, timeout=DEADLINE) as disco:
             wait_until(lambda: len(disco.tracked("channels:program:readers")) == 2)
 
         new.ask("close")

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.releases
 QUERY = "/health?token=s3cret"
 HOLDER = """
 import sys, time, discoagent
-with discoagent.Disco(sys.argv[1]) as disco:
+with discoagent.Disco(sys.argv[1], timeout=30) as disco:
     disco.register("db", check=discoagent.Check.exec(sys.argv[2:], "100ms")).update(tag="new")
     print("registered", flush=True)
     time.sleep(3600)

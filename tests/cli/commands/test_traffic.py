@@ -133,7 +133,7 @@ def test_commands_say_that_a_rule_applies(ask):
 
 WAITS_FOR_ITSELF = """
 import os, discoagent
-with discoagent.Disco() as disco:
+with discoagent.Disco(timeout=30) as disco:
     next(it for it in disco.watch("api") if it.instance and it.instance.lifetime.pid == os.getpid())
 """
 
