@@ -9,13 +9,15 @@ from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
 
+# The server sends each answer only when the newcomer has repeated its request.
 LATE = """
-import asyncio
+import asyncio, os
 from discoagent.mesh.transport import Transport
 
-def answer(self, to, message, at_once=Transport.answer):
-    if type(message).__name__ == "SyncChunk":
-        asyncio.get_running_loop().call_later(3, at_once, self, to, message)
+def answer(self, to, message, at_once=Transport.answer, asked=None):
+    now = os.path.getsize({requests!r})
+    if type(message).__name__ == "SyncChunk" and asked in (None, now):
+        asyncio.get_running_loop().call_later(0.05, answer, self, to, message, at_once, now)
     else:
         at_once(self, to, message)
 
@@ -26,7 +28,9 @@ COUNTING = """
 from discoagent.mesh.transport import Transport
 
 def send(self, endpoints, message, uncounted=Transport.send):
-    self.counters["asked", "sync"] += type(message).__name__ == "SyncRequest"
+    if type(message).__name__ == "SyncRequest":
+        with open({requests!r}, "ab") as file:
+            file.write(b".")
     uncounted(self, endpoints, message)
 
 Transport.send = send
@@ -37,10 +41,12 @@ Transport.send = send
 def test_a_newcomer_becomes_ready_by_late_answers(code_of, slow):
     server, newcomer = [code_of(PREVIOUS), TODAY][:: 1 if slow == "earlier" else -1]
     with Site(keyed=True) as site:
-        a = site.host("a").start(replace(server, prelude=LATE))
+        (requests := site.directory / "requests").touch()
+        late, counting = (it.format(requests=str(requests)) for it in (LATE, COUNTING))
+        a = site.host("a").start(replace(server, prelude=late))
         name = send_change(a, "web", [a])
-        b = site.host("b").start(replace(newcomer, prelude=COUNTING), "--join", a.bind)
+        b = site.host("b").start(replace(newcomer, prelude=counting), "--join", a.bind)
 
         assert b.names() == {name}
-        assert b.ask("status")["counters"]["mesh.asked.sync"] > 1
+        assert requests.stat().st_size > 1
         assert (a.dropped(), b.dropped()) == ({}, {})
