@@ -115,7 +115,7 @@ class Identities:
     def _report_copy(self, welcome: Welcome, sender: ReplicaId, now: float) -> list[Effect]:
         """Tell a peer if its incarnation has answered at another endpoint too.
 
-        That agent may never send a Hello. If it is ahead, the peer takes a higher incarnation.
+        That agent may never send a Hello, so only the peer can settle this.
         """
         members = self._members
         peer = members.peers[sender.node]

@@ -168,15 +168,15 @@ class ThirdPartyReports:
         members = self._members
         if report.replica == members.id:
             more = report.clock > members.own.clock or report.beat > members.beat
-            more |= report.standing is Standing.LEFT
-            return [IncarnationTooLow(members.id.incarnation)] if more else []
-        if not members.believes(report.replica):
+            if more or report.standing is Standing.LEFT:
+                return [IncarnationTooLow(members.id.incarnation)]
+        elif not members.believes(report.replica):
             return []
         heard = report.age_ms / 1000 <= members.timing.suspect_after
         if heard and report.endpoint != members.endpoint:
             members.counters["namesake"] += 1
             return self._greeter.greet([report.endpoint], now)
-        if report.replica.incarnation < members.id.incarnation:
+        if report.replica.incarnation <= members.id.incarnation:
             return []
         rival = heard and report.beat > 0 and not members.keyed
         return [IncarnationTooLow(report.replica.incarnation, rival=rival)]

@@ -216,8 +216,14 @@ class TestOurselves:
         """Nothing that we do not know better, unless it is more than we ever did."""
         assert listener.hears(A, 0.5, clock=0) == (None, [IncarnationTooLow(1)])
         listener.members.beat = 3
-        assert listener.hears(A, 0.5, clock=0) == (None, [])
+        assert listener.hears(A, 0.5, clock=0, endpoint="a:1") == (None, [])
         assert listener.hears(A, 0.5, clock=1) == (None, [IncarnationTooLow(1)])
+
+    def test_a_copy_that_is_not_ahead_gets_a_hello(self, listener: Listener) -> None:
+        listener.members.beat = 3
+
+        assert listener.hears(A, 9.0, clock=0, endpoint="x:1") == (None, [])
+        assert listener.hears(A, 0.5, clock=0, endpoint="x:1")[1][0] == Connect("x:1")
 
     @pytest.mark.parametrize(
         ("age", "endpoint"), [(0.5, "a:1"), (9.0, "x:1")], ids=["at our endpoint", "unheard"]

@@ -186,7 +186,8 @@ def test_a_clone_with_the_same_incarnation(keys: bool) -> None:
     assert world.shown("a") == world.shown("c")
 
 
-def test_a_clone_with_the_same_incarnation_that_only_answers():
+@pytest.mark.parametrize("ahead", ["b", "b-clone"])
+def test_a_clone_with_the_same_incarnation_that_only_answers(ahead):
     """It has no reason to send a Hello, and no peer subscribes to its heartbeats."""
     world = World(1, Profile(keys=True, full_disks=True))
     for name in "ab":
@@ -195,7 +196,8 @@ def test_a_clone_with_the_same_incarnation_that_only_answers():
     world.stop("b")
     clone = world.clone("b", seeds=())
     world.start("b", seeds=("a",))
-    world.register("b", "web", "ahead")
+    for number in range(3):
+        world.register(ahead, "web", f"i{number}")
     world.run(5)
     assert world.replica("b").id == world.replica(clone).id
     world.crash("a")
