@@ -6,7 +6,7 @@ from math import inf
 from typing import Any
 
 from discoagent.core.effects import EntryEvent, PollReceived
-from discoagent.core.entry import Entry, ReplicaId
+from discoagent.core.entry import CauseWord, Entry, ReplicaId
 from discoagent.core.messages import PackedAsk
 from discoagent.datacenters.messages import Position, State, Tell, ViewKey
 from discoagent.datacenters.table import Slice
@@ -211,6 +211,7 @@ def ended_instances_do_not_return(
     An agent that restarts forgets what it has hidden. Then that holds only while it is served by
     healthy gateways, and for a node that one of them calls steady.
     The timeout of a handover is no removal for an end: the chain may still bring the instance.
+    Nor is a node's death in a mesh with clogs, whose late heartbeats may show the node again.
     """
     about, serial = event.entry or event.before, serial_of(event.entry) if event.entry else -1
     assert about is not None
@@ -225,6 +226,8 @@ def ended_instances_do_not_return(
     before = event.before
     if before is not None and serial_of(before) != serial and site.model.of(before).ended:
         life = site.model.lives.get(ReplicaId(event.node, it.position[0]))
+        if site.profile.clogs and event.cause.word == CauseWord.NODE_DOWN:
+            return
         if it.state is State.GONE or life is None or life.settled(it.position[1]):
             watch.buried[serial_of(before)] = watch.view if watch.live else None
 
