@@ -1,7 +1,6 @@
 """The doors and a template on a booted host, and what they say of the service `api`."""
 
 import json
-from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 
 import dns.message
@@ -38,7 +37,7 @@ def runs(host: Documented) -> set[str]:
 
 def answers(lab: NetLab, number: int) -> dict[str, list[str]]:
     """Return the endpoints of `api` by each door of a host."""
-    with ThreadPoolExecutor(1, initializer=lab.enter, initargs=[number]) as inside:
+    with lab.thread_in(number) as inside:
         return inside.submit(lambda: {"http": _http(), "dns": _dns(), "xds": _xds()}).result()
 
 

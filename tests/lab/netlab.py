@@ -216,9 +216,13 @@ class NetLab:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), f"cannot enter the network of host {host}")
 
+    def thread_in(self, host: int) -> ThreadPoolExecutor:
+        """Return an executor whose one thread is in the host's network."""
+        return ThreadPoolExecutor(1, initializer=self.enter, initargs=[host])
+
     def socket(self, host: int, *arguments: int) -> socket.socket:
         """Return a new socket in the host's network."""
-        with ThreadPoolExecutor(1, initializer=self.enter, initargs=[host]) as thread:
+        with self.thread_in(host) as thread:
             made = thread.submit(socket.socket, *arguments).result()
         made.settimeout(DEADLINE)
         return made

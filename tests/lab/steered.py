@@ -37,7 +37,10 @@ def serve(colour):
         def log_message(self, *_):
             pass
 
-    with ThreadingHTTPServer(("0.0.0.0", PORT), Handler) as server, Disco(timeout=30) as disco:
+    with (
+        ThreadingHTTPServer(("0.0.0.0", PORT), Handler) as server,
+        Disco(timeout=DEADLINE) as disco,
+    ):
         print(
             "registered", disco.register("web", port=PORT, tags=[colour]).instance.state, flush=True
         )

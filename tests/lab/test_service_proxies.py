@@ -4,7 +4,6 @@ import random
 import re
 import threading
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from socketserver import ThreadingTCPServer
@@ -61,16 +60,12 @@ def by_unit(host, template):
     host.check("systemctl", "enable", "--now", "discoagent-render@web")
 
 
-def thread_in(lab, number):
-    return ThreadPoolExecutor(1, initializer=lab.enter, initargs=[number])
-
-
 @contextmanager
 def serving(lab, number):
     """Run a web server on a host, which answers with its address."""
     address = (lab.ipv4(number), 8080)
     with (
-        thread_in(lab, number) as thread,
+        lab.thread_in(number) as thread,
         thread.submit(ThreadingTCPServer, address, AddressHandler).result() as server,
     ):
         server.daemon_threads = True  # haproxy keeps idle connections open
@@ -93,7 +88,7 @@ def requesting(lab, request):
             except Exception as error:  # noqa: BLE001 - each client has its own errors
                 answers.append(repr(error))
 
-    with thread_in(lab, 1) as thread:
+    with lab.thread_in(1) as thread:
         sending = thread.submit(send)
         try:
             yield answers
