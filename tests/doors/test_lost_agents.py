@@ -64,6 +64,7 @@ def test_each_door_lists_a_kept_instance(kept):
     assert [it["state"] for it in kept.http.ask("/v1/instances?service=db").json] == ["suspect"]
     assert [len(kept.http.ask(it.format("db")).json) for it in PATHS] == [1] * len(PATHS)
     assert kept.dns.addresses("db.service") == {own_loopback()}
+    assert kept.a.resolve("db").state == "suspect"
 
 
 def test_node_meta_finds_a_kept_instance(kept):
