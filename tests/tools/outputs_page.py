@@ -11,6 +11,7 @@ BEGIN = """# JSON outputs: instances, events, members and errors
 
 Every command that prints data does it in JSON with `-o json`, and one value a line with `-o jsonl`. Later releases only add fields.
 **`discoctl schema COMMAND` prints the JSON schema of any output,** with the meaning of each field, also of the nested values that this page only names.
+COMMAND is one word, such as `keys` for `keys status`. Times are RFC 3339, in UTC with milliseconds.
 
 An empty or negative result has the exit code 1, but no [error](#error). Then stderr may have remarks in plain text."""  # noqa: E501
 

@@ -190,7 +190,8 @@ def schema(options: GlobalOptions, command: str | None) -> int:
     """Print the JSON schema of what a command prints with -o json.
 
     Programs can check an output with it, or generate types from it. It stays valid: later versions
-    only add fields. Without COMMAND: a table of all outputs.
+    only add fields. COMMAND is one word, such as `keys` for `keys status`. Without it: a table of
+    all outputs.
     """
     printer = options.printer()
     if command is None:
