@@ -98,6 +98,12 @@ class MergedTable(Table[MergedSlice]):
             if (copy := it.copies.pop(source, None)) is not None:
                 self.charge(-_copy_bytes(copy))
 
+    def replace_causes(self, cause: Cause) -> None:
+        """Give this cause to all changes that the copies have and that are not shown yet."""
+        for it in self.slices.values():
+            for copy in it.copies.values():
+                copy.differs = {key: (entry, cause) for key, (entry, _) in copy.differs.items()}
+
     def in_use(self, key: SliceKey) -> bool:
         """Return whether a source has entries of this slice, on which its deltas build."""
         return any(copy.size for copy in self.slices[key].copies.values())
@@ -117,13 +123,8 @@ class MergedTable(Table[MergedSlice]):
 
     # ---- what is shown
 
-    def merge(
-        self, key: SliceKey, fresh: Mapping[Source, float], now: float, cause: Cause | None = None
-    ) -> None:
-        """Show a slice as the fresh sources have it; `fresh` has their steady dates.
-
-        `cause` replaces the causes of the changes.
-        """
+    def merge(self, key: SliceKey, fresh: Mapping[Source, float], now: float) -> None:
+        """Show a slice as the fresh sources have it; `fresh` has their steady dates."""
         it = self.slices[key]
         copies = [it.copies[source] for source in fresh if source in it.copies]
         living = [copy for copy in copies if copy.state is not State.GONE]
@@ -136,8 +137,8 @@ class MergedTable(Table[MergedSlice]):
         since = self.waiting.pop(key, now)
         if best is not None and _may_show(it, best, steady_date, since):
             it.hidden_at = None
-            for entry_id, (entry, known) in list(best.differs.items()):
-                self._show(key, entry_id, entry, cause or known)
+            for entry_id, (entry, cause) in list(best.differs.items()):
+                self._show(key, entry_id, entry, cause)
             self.describe(key, best.position, state, best.host, now)
             return
         if is_steady:
@@ -145,7 +146,7 @@ class MergedTable(Table[MergedSlice]):
         if it.hidden_at is not None:
             self.describe(key, it.position, State.GONE, b"", now)
         elif _is_abandoned(it, copies, living):  # rule 4
-            self.hide(key, now, cause, copies)
+            self.hide(key, now, None, copies)
         else:
             self.describe(key, it.position, state, b"", now)
 

@@ -243,10 +243,11 @@ class View(MergedTable):
         counted = {source: at > NEVER for source, at in fresh.items()}
         other_sources = self._stands_still or counted != self._counted
         touched = self.slices if other_sources or self._touched is None else self._touched
-        cause = None if self.hidden_at is None else RETURNED
+        if self.hidden_at is not None:
+            self.replace_causes(RETURNED)
         for key in {**touched, **self.waiting}:
             if key in self.slices:
-                self.merge(key, fresh, now, cause)
+                self.merge(key, fresh, now)
         self._touched, self._counted = {}, counted
         self._stands_still, self.hidden_at = False, None
         self._advance(self._readings[source] for source in fresh)

@@ -460,6 +460,20 @@ def test_a_hidden_view_returns_as_a_whole() -> None:
     ]
 
 
+def test_a_node_that_is_steady_later_than_its_view_returns_with_the_same_cause() -> None:
+    """Rule 10: its heartbeats are late just when the WAN heals."""
+    world, _, west, watch = two(hide_after=8)
+    cut(world, 12)
+    world.run(10)
+    watch.events.clear()
+    west.hold_up("b", 2.5)
+    world.until(lambda: is_fresh(world, watch), within=5)
+    assert watch.shown == ["web/w1@a"]
+    world.settle()
+
+    assert told(watch) == [f"+ {it} dc-returned" for it in BOTH]
+
+
 def test_the_watcher_s_agent_restarts_during_a_cut() -> None:
     """Its view begins with the gateways' stale copies, and is hidden as late as without it."""
     world, east, _, watch = two(hide_after=25)
