@@ -4,6 +4,7 @@ pip has no index there, but wheels of the libraries that are installed beside th
 """
 
 import contextlib
+import os
 import re
 import shutil
 import zipfile
@@ -28,7 +29,9 @@ class Documented(Installed):
     def sh(self, script, directory="/"):
         """Run commands under `sh -e`; return how they ended."""
         script = f'python3() {{ {python()} "$@"; }}\ncd {directory}\n{script}'
-        return self.run(*ENVIRONMENT, "sh", "-ec", script, timeout=SECONDS_MAX)
+        # `env` itself runs in the host, where a library in our LD_PRELOAD may be missing.
+        path = {"PATH": os.environ["PATH"]}
+        return self.run(*ENVIRONMENT, "sh", "-ec", script, timeout=SECONDS_MAX, env=path)
 
     def do(self, script, directory="/"):
         """Run commands that have to succeed; return all that they printed."""

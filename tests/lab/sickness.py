@@ -23,7 +23,7 @@ from tests.agent.harness import NO_DOORS, AgentProcess, own_loopback, scratch_di
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
 from tests.house.project import ROOT
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 SOURCE = Path(__file__).with_name("sick_source.c")
 REMOTE, TEAM = 4321, 4322  # the user that only this source knows, and its second group
@@ -177,7 +177,7 @@ class SickPair:
         self.dns = self._keep(self.host.inside(DnsDoor)(self.sick.socket))
         self.http = self._keep(self.host.inside(HttpDoor)(self.sick.socket))
         self.dns.ready()
-        self.disco = self._ending.enter_context(closing(Disco(self.sick.socket)))
+        self.disco = self._ending.enter_context(closing(Disco(self.sick.socket, timeout=DEADLINE)))
 
     def start_sick(self, settings=None, arguments=(), *, wrapper=(), **options):
         """Start the sick agent, or start it again after its end, and wait until it is ready.

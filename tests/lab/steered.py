@@ -10,6 +10,7 @@ import random
 import sys
 import threading
 import time
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.request import ProxyHandler, Request, build_opener
 
@@ -33,6 +34,10 @@ def serve(colour):
             self.send_header("Content-Length", str(len(colour)))
             self.end_headers()
             self.wfile.write(colour.encode())
+
+        def handle(self):
+            with suppress(ConnectionResetError):  # haproxy ends its checks with a reset
+                super().handle()
 
         def log_message(self, *_):
             pass

@@ -101,6 +101,7 @@ def send_a_share_to_green(deployment):
 
 
 @pytest.mark.lab
+@pytest.mark.timeout(900)
 def test_no_request_is_lost_and_none_reaches_a_paused_instance(tmp_path, monkeypatch):
     for name in fleet.PROXY_VARIABLES:
         monkeypatch.delenv(name, raising=False)
