@@ -16,6 +16,7 @@ from discoagent.core.member_reports import member_report
 from discoagent.core.membership import Membership
 from discoagent.core.messages import MemberReport, Probe, ProbeReply
 from discoagent.core.peer import NEVER, PRESENT, Peer, PendingQuestion
+from discoagent.core.timing import CONNECT_TIMEOUT
 
 PROBE_INTERVAL = 0.5  # between two rounds
 ROUNDS_PER_DIRECT_PROBE = 2  # the peers that need a direct probe get one within so many rounds
@@ -61,7 +62,7 @@ class Prober:
         for number, probe in list(self._pending.items()):
             if now - probe.sent_at > PROBE_TIMEOUT:
                 del self._pending[number]
-        subjects = [peer for peer in silent if not peer.is_silence_explained]
+        subjects = [peer for peer in silent if _needs_each_round(peer, now)]
         if now >= self._next_explained_round_at:
             interval = (len(silent) - len(subjects)) / EXPLAINED_PEERS_PER_SECOND
             self._next_explained_round_at = now + min(interval, EXPLAINED_PROBE_INTERVAL_MAX)
@@ -173,6 +174,15 @@ class Prober:
         own = self._members.id
         ages = [member.age_ms / 1000 for member in reply.members if member.replica == own]
         return Probed(reply.number, sender.node, ages[0] if ages else None, extensions)
+
+
+def _needs_each_round(peer: Peer, now: float) -> bool:
+    """Return whether a silence is unexplained, or may be so when an overdue dial ends.
+
+    The verdict follows that dial's failure too soon to ask the witnesses only then.
+    """
+    is_dial_overdue = NEVER < peer.port.pending_since < now - CONNECT_TIMEOUT
+    return is_dial_overdue or not peer.is_silence_explained
 
 
 def _may_be_blocked(peer: Peer) -> bool:

@@ -369,6 +369,20 @@ def test_a_cut_shared_by_neighbours(unheard: int) -> None:
     no_event_within(world, 12)
 
 
+def test_a_cut_from_peers_that_were_slow_just_before() -> None:
+    """Their open ports explain the silence until the next dial fails, just before the verdict."""
+    world = many(15)
+    rack, lose = world.names[:6], world.network.lose
+    world.network.lose = lambda source, target, channel, _frame: (
+        source in rack and target == "n014" and channel is Channel.PUBLISH
+    )
+    world.run(4)
+    world.network.lose = lose
+    cut_off(world, "n014", 0, len(rack))
+
+    no_event_within(world, 20)
+
+
 def test_the_only_witness_is_found_once() -> None:
     """Of 25 nodes one receives the heartbeats. It is asked first, so that no suspicion recurs."""
     world = many(25)
