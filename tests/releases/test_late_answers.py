@@ -25,7 +25,10 @@ Transport.answer = answer
 """
 # The server cannot count the retries: a newcomer drops them if it asked before it saw its link up.
 COUNTING = """
+from discoagent.agent.peers import discovery
 from discoagent.mesh.transport import Transport
+
+discovery.ALONE_AFTER = 3600  # only the sync makes it ready, however slow the handshake is
 
 def send(self, endpoints, message, uncounted=Transport.send):
     if type(message).__name__ == "SyncRequest":
