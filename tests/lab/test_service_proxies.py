@@ -176,4 +176,6 @@ def test_no_request_fails_while_the_agent_is_cut_off(proxy, start_render, cut_of
             lab.run(number, ["nft", "delete", "table", "ip", "mistake"])
         until(lambda: {it.state for it in disco.list("web")} == {"passing"}, "the peers to return")
         demand_all_servers(answers, servers)
+        cluster[size].disco.deregister("web")  # all of them follow changes again
+        demand_all_servers(answers, servers - {f"{lab.ipv4(size)}:8080"})
         assert not failures()
