@@ -59,6 +59,7 @@ class Chaos:
         self._world = world
         self._rng = world.random
         self._nobody_comes = False
+        self._faults_end_at = 0.0
         self._snapshots: dict[str, Snapshot] = {}
         self._rates: tuple[tuple[float, Callable[[], None]], ...] = (
             (world.profile.writes, self.write),
@@ -103,6 +104,7 @@ class Chaos:
     def _trouble(self, end: float) -> None:
         """Cause changes and faults until that time."""
         world, rng = self._world, self._rng
+        self._faults_end_at = end
         total = sum(rate for rate, _ in self._rates)
         if not total:
             world.run(end - world.now)
@@ -309,7 +311,7 @@ class Chaos:
         """Pause an agent again and again, as with a CPU quota or on a swapping host."""
         world, rng = self._world, self._rng
         name = rng.choice(world.names)
-        end = world.now + 3 * self._outage(None)
+        end = min(world.now + 3 * self._outage(None), self._faults_end_at)
         lasts, every = rng.uniform(0.3, 1.7), rng.uniform(2.0, 5.0)
 
         def again() -> None:

@@ -55,6 +55,16 @@ def test_the_checks_allow_for_a_paused_observer(seed):
     assert run_seed(seed).failure is None
 
 
+def test_a_starved_host_recovers_when_the_faults_end():
+    lines = []
+    run_seed(1, lines.append, Profile(nodes=2, seconds=2.0, starved=2.0, outage=60.0))
+    during, _, afterwards = "\n".join(lines).partition("all faults end")
+
+    assert "is stopped" in during
+    assert "receives" in afterwards
+    assert "is stopped" not in afterwards
+
+
 def test_a_trace_depends_on_its_seed_alone() -> None:
     """Not on how this process hashes strings. In world 66 a host has two connections to a peer."""
     digests = set()
