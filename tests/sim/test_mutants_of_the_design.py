@@ -156,7 +156,7 @@ def old_testimony_counts(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(test_silence.test_back_through_a_peer_that_cannot_catch_up)
-@mutants.found_in_world(seed=107, check="KeyError")
+@mutants.found_in_world(seed=150, check="clocks never fall")
 def no_graves(patch: pytest.MonkeyPatch) -> None:
     """Nothing is remembered of a forgotten node."""
 
