@@ -7,7 +7,7 @@ import pytest
 from discoagent.core.effects import NameConflict, NodeState, Send
 from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import Envelope, Hello, Probe, Refusal, RefusalKind
-from discoagent.sim import Profile, Restore, World
+from discoagent.sim import Knobs, Profile, Restore, World
 from discoagent.sim.model import members_of
 from tests.sim.worlds import Interference, everywhere, state, three, told
 
@@ -65,6 +65,25 @@ def test_a_snapshot_that_is_restored_again_and_again() -> None:
 
     show_only(world, "b", "web/b")
     assert world.replica("b").id != former
+
+
+def test_a_chain_that_is_fetched_again_does_not_replay_its_past():
+    """The restored agent makes another step with the same clock, so only its hash differs."""
+    world = three(profile=Profile(knobs=Knobs(chunk_bytes=200, chunks=1)))
+    world.register("b", "db", "ended")
+    world.run(1)
+    world.withdraw("b", "db", "ended")
+    world.run(1)
+    image = world.snapshot("b")
+    world.register("b", "db", "undone")
+    world.run(0.05)
+    before = len(world.events("a"))
+    world.roll_back("b", image)
+    world.register("b", "db", "instead")
+
+    show_only(world, "b", "db/instead", "web/b")
+    assert world.replica("a").counters["chain-hash"] == 1
+    assert {it[1] for it in told(world, "a")[before:]} == {"undone@b", "instead@b"}
 
 
 def test_a_snapshot_from_before_the_node_met_its_peers():
