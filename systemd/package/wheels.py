@@ -13,7 +13,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 REQUIREMENTS, BUILD_REQUIREMENTS = HERE / "requirements.txt", HERE / "build-requirements.txt"
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # by Debian's name of the architecture
 GLIBC_MINOR = 36  # that of Debian 12, the first release with Python 3.11
 UNUSED_EXTRAS = (

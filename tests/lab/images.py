@@ -20,7 +20,7 @@ GUIDE = PACKAGE / "manual" / "containers.md"
 BASE_OPTIONS = (
     "--variant=essential",
     "--include=python3-venv,libstdc++6",
-    # The default base, python:3.13-slim, has no bytecode either.
+    # The default base, python:3.15-slim, has no bytecode either.
     '--customize-hook=find "$1/usr" -name "*.pyc" -delete',
 )
 
