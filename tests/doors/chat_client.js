@@ -2,7 +2,7 @@
 const [library, url, name] = process.argv.slice(2);
 const { Socket } = require(library);
 
-const socket = new Socket(url, { transport: require("ws"), params: { user: name } });
+const socket = new Socket(url, { transport: WebSocket, params: { user: name } });
 socket.onClose((event) => console.log("closed", event.code));
 socket.connect();
 const channel = socket.channel("chat", { name });

@@ -1,7 +1,6 @@
 // Two users of Phoenix's own client in one topic. Usage: node presence_client.js URL PLACE [TOKEN]
 const { Socket, Presence } = require("phoenix");
 const { isDeepStrictEqual } = require("node:util");
-const transport = require("ws");
 
 const [url, place, authToken] = process.argv.slice(2);
 
@@ -11,7 +10,7 @@ const reply = (push) =>
   );
 
 async function enter(name) {
-  const socket = new Socket(url, { transport, authToken, heartbeatIntervalMs: 5000 });
+  const socket = new Socket(url, { authToken, heartbeatIntervalMs: 5000 });
   socket.onError((error) => {
     throw new Error(error.message);
   });

@@ -1,6 +1,5 @@
 // Opens a tab for each line of input, {name, user, urls, watch}, and prints what happens to it.
 const { Presence, Socket } = require("phoenix");
-const WebSocket = require("ws");
 
 function openTab({ name, user, urls, watch }) {
   let attempts = 0;

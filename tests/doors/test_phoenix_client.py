@@ -218,7 +218,7 @@ def test_bad_sockets_under_uvicorn_cost_only_themselves(host):
 @pytest.mark.parametrize("library", ["phoenix", "phoenix-channels"])
 def test_phxsocket_exchanges_messages_with_a_client_of_either_protocol(host, library):
     phxsocket = pytest.importorskip("phxsocket")
-    variables, received = environment_with(library, "ws"), Queue()
+    variables, received = environment_with(library), Queue()
     with (
         uvicorn(host, "chat") as url,
         host.disco.track("chat", "zoë"),

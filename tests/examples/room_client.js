@@ -1,7 +1,6 @@
 // Phoenix's own client: two users on two hosts talk, and a server listens at a door.
 // Usage: node room_client.js URL URL TOKEN TOKEN DOOR
 const { Socket } = require("phoenix");
-const transport = require("ws");
 
 const [first, second, aliceToken, bobToken, door] = process.argv.slice(2);
 
@@ -11,7 +10,7 @@ const reply = (push) =>
   );
 
 async function enter(url, name, payload, authToken) {
-  const socket = new Socket(url, { transport, authToken, timeout: 30_000 });
+  const socket = new Socket(url, { authToken, timeout: 30_000 });
   socket.connect();
   const channel = socket.channel("room-demo:lobby", payload);
   const heard = [];
