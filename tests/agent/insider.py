@@ -31,6 +31,9 @@ from tests.waiting import DEADLINE
 
 WIRE = (1, 1)
 LOOK_MS = 5
+# The settings of an agent whose `Insider` has no key, and calls `connect`. An agent that verifies
+# users may drop the first message after a silent connection, and `join` sends only one Hello.
+ANY_USER = {"insecure": "true"}
 
 
 class Insider:

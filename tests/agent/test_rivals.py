@@ -8,7 +8,7 @@ from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import MemberReport, Notice, Standing
 from discoagent.mesh.sockets import routing_id
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
-from tests.agent.insider import Insider
+from tests.agent.insider import ANY_USER, Insider
 from tests.waiting import wait_until
 
 
@@ -34,7 +34,7 @@ def report_rivals(agent: AgentProcess) -> None:
 
 def test_a_rival_that_outbids_each_incarnation() -> None:
     """Two agents have one name and one address. They must not outbid each other forever."""
-    with scratch_directory() as directory, start_agent(directory) as agent:
+    with scratch_directory() as directory, start_agent(directory, settings=ANY_USER) as agent:
         report_rivals(agent)
 
         assert agent.wait() == 6
@@ -44,7 +44,10 @@ def test_a_rival_that_outbids_each_incarnation() -> None:
 def test_reports_that_are_far_apart() -> None:
     """Each restore of a fresh snapshot causes one. They do not add up over the months."""
     program = "tests.agent.programs.forgets_rivals"
-    with scratch_directory() as directory, start_agent(directory, program=program) as agent:
+    with (
+        scratch_directory() as directory,
+        start_agent(directory, settings=ANY_USER, program=program) as agent,
+    ):
         report_rivals(agent)
 
         assert agent.stop() == 0

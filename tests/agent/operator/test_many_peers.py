@@ -9,13 +9,13 @@ from discoagent.core.member_reports import MemberView
 from discoagent.core.messages import Farewell, Parting
 from discoagent.mesh.sockets import routing_id
 from tests.agent.harness import Cluster
-from tests.agent.insider import Insider
+from tests.agent.insider import ANY_USER, Insider
 from tests.waiting import wait_until
 
 
 def test_a_dead_host_beside_100_nodes_that_have_left():
     with (
-        Cluster("a", "z", settings={"timing.restart_grace": "0s"}) as cluster,
+        Cluster("a", "z", settings={**ANY_USER, "timing.restart_grace": "0s"}) as cluster,
         cluster["a"].raw() as asker,
     ):
         cluster["z"].stop(signal.SIGKILL)
