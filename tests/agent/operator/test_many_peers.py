@@ -2,6 +2,8 @@
 
 import signal
 
+import pytest
+
 from discoagent.agent.operator.doctor import PEERS_MAX, peers_to_examine
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import ReplicaId
@@ -13,6 +15,7 @@ from tests.agent.insider import ANY_USER, Insider
 from tests.waiting import wait_until
 
 
+@pytest.mark.timeout(600)  # 100 handshakes in a row
 def test_a_dead_host_beside_100_nodes_that_have_left():
     with (
         Cluster("a", "z", settings={**ANY_USER, "timing.restart_grace": "0s"}) as cluster,
