@@ -7,12 +7,9 @@ is a user or an address.
 
 from collections import Counter
 from collections.abc import Hashable
-from typing import Generic, TypeVar
-
-H = TypeVar("H", bound=Hashable)
 
 
-class Quota(Generic[H]):
+class Quota[H: Hashable]:
     """A resource of `total` units, of which each holder gets at most `each`."""
 
     def __init__(self, total: int, each: int | None = None) -> None:

@@ -7,9 +7,7 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 # Seconds that anything may take on a busy machine. To show that something does not wait for a
 # timer of the product, set that timer to a multiple of this.
 DEADLINE = 30.0
@@ -18,7 +16,7 @@ DEADLINE = 30.0
 PATIENCE = (0.2, 2.0, DEADLINE)
 
 
-def wait_until(holds: Callable[[], T], deadline: float = DEADLINE) -> T:
+def wait_until[T](holds: Callable[[], T], deadline: float = DEADLINE) -> T:
     """Poll until the answer is true, and return it."""
     end = time.monotonic() + deadline
     while not (answer := holds()):
@@ -28,7 +26,7 @@ def wait_until(holds: Callable[[], T], deadline: float = DEADLINE) -> T:
     return answer
 
 
-async def until(holds: Callable[[], T | Awaitable[T]]) -> T:
+async def until[T](holds: Callable[[], T | Awaitable[T]]) -> T:
     """Poll like `wait_until` while the event loop runs. `holds` may be a coroutine function."""
     async with asyncio.timeout(DEADLINE):
         while True:
@@ -40,7 +38,7 @@ async def until(holds: Callable[[], T | Awaitable[T]]) -> T:
             await asyncio.sleep(0.001)
 
 
-def run_bounded(work: Awaitable[T]) -> T:
+def run_bounded[T](work: Awaitable[T]) -> T:
     """Await `work` in a new event loop. After `DEADLINE`, the error shows where it was waiting."""
 
     async def bounded() -> T:

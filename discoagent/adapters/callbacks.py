@@ -7,12 +7,9 @@ that would look like a request to stop.
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def in_own_task(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
+async def in_own_task[T](function: Callable[..., Awaitable[T]], *arguments: object) -> T:
     """Await a function in a new task. If it returns, adopt the context variables that it set."""
 
     async def call() -> T:

@@ -1,16 +1,14 @@
 """Queries whose answers may be too long to unpack at once, such as those of the event log."""
 
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from discoagent.client.session import Call
-
-T = TypeVar("T")
 
 LOG_SECONDS = 28.0  # beyond the usual timeout: the agent reads its log before it answers
 
 
-def lazily(
+def lazily[T](
     call: Call[list[T]], limit: int | None = None, extra_seconds: float = 0.0, *, cuts: bool = False
 ) -> Call[Iterator[T]]:
     """Return a call for a list whose pages are each unpacked as they are read, and then dropped.

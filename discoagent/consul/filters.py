@@ -7,7 +7,7 @@ The shape of the rows decides what is valid, so a mistake is an error even if th
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from discoagent.consul.go_strings import unescaped
 from discoagent.errors import FilterError, shorten
@@ -25,7 +25,7 @@ class MapOf(NamedTuple):
     values: Any
 
 
-Shape: TypeAlias = type | MapOf | Mapping[str, Any] | Sequence[Any]
+type Shape = type | MapOf | Mapping[str, Any] | Sequence[Any]
 """`str`, `int`, `bool`, `[shape]` for a list, `{name: shape}` for an object, or `MapOf(shape)`."""
 
 Test = Callable[[Any], bool]

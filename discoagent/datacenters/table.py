@@ -4,7 +4,6 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Generic, TypeVar
 
 from discoagent.core.entry import UNKNOWN, Cause, Entry
 from discoagent.core.peer import NEVER
@@ -48,10 +47,7 @@ class Transfer:
     sent: bool = False  # its last page was the last to be asked for
 
 
-S = TypeVar("S", bound=Slice)
-
-
-class Table(Generic[S]):
+class Table[S: Slice]:
     """The content of a view as of its `date`. Each `STEADY` node was alive after `steady_date`.
 
     `size` is the number of its entries.

@@ -12,7 +12,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import AsyncExitStack
 from functools import cached_property, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from discoagent.aio import AsyncDisco, AsyncWatch
 from discoagent.client import calls, long_lists
@@ -33,8 +33,6 @@ IN_USE_MAX = 10_000  # names of one kind that are remembered to have had instanc
 # An answer is shared for a moment. A long one takes more work, so it is shared for longer.
 SHARED_SECONDS, SHARED_SECONDS_PER_ROW, SHARED_SECONDS_MAX = 0.02, 0.0002, 1.0
 
-T = TypeVar("T")
-K = TypeVar("K")
 Name = tuple[str | None, str]  # a datacenter, or None for a failover; a service, or "" for all
 
 
@@ -87,7 +85,7 @@ class Snapshot:
         """The nodes, sorted, with what their instances tell about them."""
         return [_member(self.nodes[node][0]) for node in sorted(self.nodes)]
 
-    def derived(self, make: Callable[..., T], *arguments: object) -> T:
+    def derived[T](self, make: Callable[..., T], *arguments: object) -> T:
         """Return `make(self, *arguments)`, which is called only once."""
         if make not in self._derived:
             self._derived[make] = make(self, *arguments)
@@ -116,7 +114,7 @@ def is_unknown(error: DiscoError) -> bool:
     return isinstance(error, InvalidRequest) and error.field == "dc" and error.kind != "limit"
 
 
-def remember(recent: OrderedDict[K, T], key: K, value: T) -> None:
+def remember[K, T](recent: OrderedDict[K, T], key: K, value: T) -> None:
     """Set an item, and drop the least recent one beyond `IN_USE_MAX`."""
     recent[key] = value
     recent.move_to_end(key)
@@ -152,7 +150,7 @@ class RemoteClient(AsyncDisco):
         return self._watch(AsyncWatch, call, None, None, None, dc=dc)
 
 
-def _any_case(call: Call[T]) -> Call[T]:
+def _any_case[T](call: Call[T]) -> Call[T]:
     return call._replace(arguments={**call.arguments, "any_case": True})
 
 
@@ -234,7 +232,7 @@ class Remotes:
             text = "dc: too many requests wait for new names of other datacenters; try again"
             raise InvalidRequest(text, kind="limit", field="dc") from None
 
-    async def _share(self, key: Hashable, ask: Callable[[], Awaitable[T]], since: float) -> T:
+    async def _share[T](self, key: Hashable, ask: Callable[[], Awaitable[T]], since: float) -> T:
         """Return the result of a call that began at the time `since` or later."""
         shared = self._shared.get(key)
         if shared is None or shared[0] < since:

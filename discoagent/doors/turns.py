@@ -3,14 +3,11 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable
-from typing import TypeVar
 
 TURN_SECONDS = 0.002  # of work on one answer, before other tasks get their turn
 
-T = TypeVar("T")
 
-
-async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
+async def in_turns[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield the items, and let other tasks run whenever the work on them has taken a while."""
     end = time.perf_counter() + TURN_SECONDS
     for item in items:

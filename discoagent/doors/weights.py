@@ -1,14 +1,11 @@
 """The weights that Envoy and gRPC get, by REST and by xDS. Pure."""
 
 from collections.abc import Hashable, Iterable
-from typing import TypeVar
 
 SUM_MAX = 2**31 - 1  # a client refuses a list whose sum has more than 32 bits
 
-K = TypeVar("K", bound=Hashable)
 
-
-def endpoint_weights(srv_weights: Iterable[tuple[K, int]]) -> dict[K, int]:
+def endpoint_weights[K: Hashable](srv_weights: Iterable[tuple[K, int]]) -> dict[K, int]:
     """Return the endpoints that get calls, each once with its greatest weight.
 
     These clients accept no weight below 1. So endpoints with 0 are left out, unless all have it.

@@ -7,7 +7,6 @@ what the agent has read is the connection's backlog.
 
 from collections.abc import Iterable, Iterator
 from operator import attrgetter
-from typing import TypeVar
 
 from discoagent.mesh.sockets import CURVE_BYTES
 from discoagent.mesh.tcp_connections import TcpConnection
@@ -55,10 +54,7 @@ class Inflow:
         return self.backlog > BACKLOG_BYTES_MAX or self._behind > BEHIND_MAX
 
 
-F = TypeVar("F", bound=Inflow)
-
-
-def flooding(inflows: Iterable[F]) -> Iterator[F]:
+def flooding[F: Inflow](inflows: Iterable[F]) -> Iterator[F]:
     """Yield the connections to end, so that the backlogs are within their limits.
 
     Those stay first that have sent a valid message, and then those with the smallest backlog.

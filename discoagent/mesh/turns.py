@@ -4,23 +4,20 @@ import asyncio
 import time
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 SHARE = 0.1
 BURST = 0.02  # seconds of work that need not wait
 WAITING_BYTES_MAX = 16 * 1024 * 1024  # of all hosts
 
-C = TypeVar("C", bound=Hashable)
-
 
 @dataclass(slots=True)
-class _Host(Generic[C]):
+class _Host[C: Hashable]:
     paid_at: float = 0.0  # when its work so far will be within its share
     waiting: dict[C, bytes] = field(default_factory=dict)
     timer: asyncio.TimerHandle | None = None
 
 
-class Turns(Generic[C]):
+class Turns[C: Hashable]:
     """Passes frames on, later if their host has had its share.
 
     A question replaces the last one of its connection, so only the newest waits.

@@ -1,17 +1,14 @@
 """The changes of a topic since its last diff, and their net effect for each subscriber. Pure."""
 
 from collections.abc import Iterable, Iterator
-from typing import Generic, TypeVar
 
 from discoagent.phoenix.state import EncodedMeta, presences
 
 PENDING_BYTES_MAX = 512 * 1024  # a diff must fit into an outbox
 MERGE_STEPS_MAX = 50_000  # each newcomer needs its own merge, and merging blocks the event loop
 
-S = TypeVar("S")
 
-
-class PendingDiff(Generic[S]):
+class PendingDiff[S]:
     """A log of unsent changes. In a change, `old` is None for a join and `new` for a leave.
 
     A newcomer is a subscriber whose state already includes the start of the log. It cannot share

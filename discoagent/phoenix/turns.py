@@ -12,15 +12,13 @@ import asyncio
 from collections import deque
 from collections.abc import Hashable
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from discoagent.client.choice import any_of
 
 TURNS_MAX = 128  # at a time
 TURN_SECONDS_MAX = 2.0  # then a request goes on, but no longer keeps another one waiting
 STARTS_PER_PASS = 16
-
-K = TypeVar("K")
 
 
 class Turn(NamedTuple):
@@ -95,7 +93,7 @@ class Turns:
         return turn
 
 
-def _remove(groups: dict[K, dict[Turn, None]], key: K, turn: Turn) -> None:
+def _remove[K](groups: dict[K, dict[Turn, None]], key: K, turn: Turn) -> None:
     if (group := groups.get(key)) is not None:
         group.pop(turn, None)
         if not group:

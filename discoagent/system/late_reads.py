@@ -11,7 +11,7 @@ from functools import partial
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import CodeType, ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from discoagent.errors import AgentUnavailable
 from discoagent.system.stall_guard import StallError, StallGuard
@@ -19,7 +19,6 @@ from discoagent.system.troubles import Troubles
 
 STALL_SECONDS = 1.0  # for one file, which may have to be compiled
 
-T = TypeVar("T")
 
 _reads = StallGuard(STALL_SECONDS)
 # Python holds one lock for all imports while it finds a module. A thread that hung with it would
@@ -32,12 +31,12 @@ class StalledReadError(AgentUnavailable, OSError):
     """A read hangs. It refuses a request, and is an OSError like other failures of an import."""
 
 
-def guarded(what: str, read: Callable[[], T]) -> T:
+def guarded[T](what: str, read: Callable[[], T]) -> T:
     """Return the result of `read`. Within `guarding`, raise StalledReadError if it hangs."""
     return _limited(_reads, what, read)
 
 
-def _limited(guard: StallGuard, what: str, read: Callable[[], T]) -> T:
+def _limited[T](guard: StallGuard, what: str, read: Callable[[], T]) -> T:
     if _Finder not in sys.meta_path:
         return read()
     try:

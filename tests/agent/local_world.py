@@ -6,7 +6,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import msgpack
 import pytest
@@ -39,7 +39,6 @@ from discoagent.store.store import Store
 from tests.agent.virtual_clock import VirtualClock
 from tests.waiting import DEADLINE
 
-T = TypeVar("T")
 ME = ClientCredentials(os.getuid(), os.getgid(), os.getpid(), in_container=False)
 FOR_ANOTHER = {"via": "http/7"}  # so a maintenance that the holder of a lease sets is not its own
 STRANGER = ClientCredentials(4_001, 4_001, 0, in_container=True)
@@ -193,7 +192,7 @@ class World:
         self.store.close()
 
 
-def in_world(story: Callable[[World], Coroutine[Any, Any, T]], **options: Any) -> T:
+def in_world[T](story: Callable[[World], Coroutine[Any, Any, T]], **options: Any) -> T:
     """Run a story in a new world."""
 
     async def run() -> T:

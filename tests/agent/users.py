@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Callable
 from functools import cache
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any
 
 import discoagent
 from discoagent.agent.host.access import Privileges
@@ -19,8 +19,6 @@ from discoagent.errors import DiscoError
 from tests.agent.harness import AgentProcess, Raw
 
 OWNER, STRANGER = 4_001, 4_002
-
-T = TypeVar("T")
 
 
 def privileges(uid: int, policy: Policy | None = None) -> Privileges:
@@ -40,7 +38,7 @@ def load_all_modules() -> None:
     import_module("encodings.ascii")  # `open` needs it, although `encode` does not
 
 
-def as_user(uid: int, work: Callable[[], T]) -> T:
+def as_user[T](uid: int, work: Callable[[], T]) -> T:
     """Do something in a child process of another user (for tests that run as root)."""
     load_all_modules()
     reader, writer = os.pipe()

@@ -10,7 +10,7 @@ import socket
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -25,11 +25,10 @@ from tests.client.stub import SHORT, Reply, Stub, friendly
 from tests.leaks import keepers
 from tests.waiting import DEADLINE, until, wait_until
 
-T = TypeVar("T")
-Story = Callable[[AsyncDisco], Coroutine[Any, Any, T]]
+type Story[T] = Callable[[AsyncDisco], Coroutine[Any, Any, T]]
 
 
-def run(story: Coroutine[Any, Any, T]) -> T:
+def run[T](story: Coroutine[Any, Any, T]) -> T:
     """Run a story that ends, and see that it leaves no task behind."""
 
     async def whole() -> T:
@@ -41,7 +40,7 @@ def run(story: Coroutine[Any, Any, T]) -> T:
     return asyncio.run(whole())
 
 
-def with_client(socket: str, story: Story[T], *, timeout: float = DEADLINE) -> T:
+def with_client[T](socket: str, story: Story[T], *, timeout: float = DEADLINE) -> T:
     """Run a story with a client of its own."""
 
     async def whole() -> T:

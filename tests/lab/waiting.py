@@ -2,15 +2,13 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 DEADLINE = 90.0  # seconds that anything may take before the test fails
 SLACK = 4.0  # seconds that a busy machine may add to a promised time
 LOOK_SECONDS, LOOK_SECONDS_MAX = 0.02, 0.2
 
 
-def watched(look: Callable[[], T], seconds: float) -> T:
+def watched[T](look: Callable[[], T], seconds: float) -> T:
     """Return what `look` sees as soon as it is true; after `seconds`, whatever it sees."""
     began = time.monotonic()
     while not (seen := look()) and (waited := time.monotonic() - began) < seconds:
@@ -19,7 +17,7 @@ def watched(look: Callable[[], T], seconds: float) -> T:
     return seen
 
 
-def until(look: Callable[[], T], what: str, within: float = DEADLINE) -> T:
+def until[T](look: Callable[[], T], what: str, within: float = DEADLINE) -> T:
     """Return what `look` sees as soon as it is true; fails with `what` after `within` seconds."""
     seen = watched(look, within)
     assert seen, f"waited {within:g} s for {what}"

@@ -1,14 +1,11 @@
 """State that belongs to one process: servers fork after the application has been loaded."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from discoagent.client._sync.connection import this_process
 
-T = TypeVar("T")
 
-
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value that each process makes for itself when it first needs it.
 
     `make` must start nothing, because of two threads that call it together only one result is kept.

@@ -14,15 +14,13 @@ from concurrent.futures import Future
 from functools import partial
 from math import inf
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from discoagent.adapters.messaging import pieces
 from discoagent.adapters.messaging.threads import LazyThread
 from discoagent.api.socket_path import SocketPath
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, InvalidRequest, TimeoutExpired
-
-T = TypeVar("T")
 
 PATIENCE = 10.0  # seconds that an outage may last before calls fail; an upgrade takes less
 ANSWER_SECONDS = 2.0  # after which a call is repeated
@@ -59,7 +57,7 @@ class Sender:
             for payload in pieces.split(data, self.id, self._numbers):
                 self._insist(partial(self._broadcast, topic, payload), since)
 
-    def ask(self, call: Callable[[], T], since: float | None = None) -> T:
+    def ask[T](self, call: Callable[[], T], since: float | None = None) -> T:
         """Make a call of `disco` that may be repeated. It waits and raises as `send` does."""
         since = time.monotonic() if since is None else since
         with self._lock:
@@ -71,7 +69,7 @@ class Sender:
         """Do as `send`. The message is sent even if the caller is cancelled."""
         await outcome_of(self.submit(partial(self.send, topic, data, time.monotonic())))
 
-    def submit(self, work: Callable[[], T]) -> Future[T]:
+    def submit[T](self, work: Callable[[], T]) -> Future[T]:
         """Let the sender's thread do something, after all that was submitted before.
 
         Raises NoThreadError, and then never does it.
@@ -110,7 +108,7 @@ class Sender:
                     raise
             time.sleep(RETRY_SECONDS)  # the user's processes together are beyond its rate
 
-    def _insist(self, call: Callable[[], T], since: float) -> T:
+    def _insist[T](self, call: Callable[[], T], since: float) -> T:
         """Repeat a call until the agent answers, or its outage has lasted too long."""
         if since <= self._gave_up_at:  # or each of a long queue would wait for its own timeout
             raise _absent("this call has waited behind one that failed")
@@ -143,12 +141,12 @@ def running_future() -> Future[Any]:
     return future
 
 
-async def outcome_of(future: Future[T]) -> T:
+async def outcome_of[T](future: Future[T]) -> T:
     """Wait for a future of a thread, which goes on if the caller is cancelled."""
     return await asyncio.wrap_future(future)
 
 
-def _fulfil(work: Callable[[], T], future: Future[T]) -> None:
+def _fulfil[T](work: Callable[[], T], future: Future[T]) -> None:
     try:
         result = work()
     except Exception as error:  # noqa: BLE001 - it is the caller's

@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from discoagent.adapters.messaging.forks import PerProcess
 from discoagent.adapters.messaging.names import checked_name
@@ -32,13 +32,12 @@ from socketio.pubsub_manager import PubSubManager
 
 __all__ = ["AsyncManager", "Manager"]
 
-L = TypeVar("L", ThreadLink, LoopLink)
 
 _PACKED = "packed"  # the key under which an event of this process keeps its bytes until it is sent
 _PATCHED_BY_GEVENT = ("select", "socket", "threading", "time")
 
 
-class _Common(Generic[L]):
+class _Common[L: (ThreadLink, LoopLink)]:
     """What both managers add to their base class of python-socketio."""
 
     name = "discoagent"
@@ -212,6 +211,6 @@ def _check_patches(async_mode: str) -> None:
             raise RuntimeError(f"async_mode is {async_mode}, which needs its patch: {advice}")
 
 
-def _close(links: PerProcess[L]) -> None:
+def _close[L: (ThreadLink, LoopLink)](links: PerProcess[L]) -> None:
     if (link := links.pop()) is not None:
         link.close()

@@ -4,12 +4,10 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import merge
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from discoagent.agent.local_api.queries import Group, Scope
 from discoagent.store.rows import LoggedEvent, Position
-
-K = TypeVar("K")
 
 
 class LogIndex:
@@ -76,7 +74,7 @@ class Excerpt(NamedTuple):
         return self.source.of(scope, self.after, self.upto)
 
 
-def _insert(lists: dict[K, list[int]], further: Mapping[K, list[int]]) -> None:
+def _insert[K](lists: dict[K, list[int]], further: Mapping[K, list[int]]) -> None:
     for key, numbers in further.items():
         present = lists.setdefault(key, [])
         place = bisect_right(present, numbers[0])

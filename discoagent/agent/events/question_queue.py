@@ -7,9 +7,7 @@ of an overload late, and the retries would keep the queue long. So that turn tak
 
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
-Q = TypeVar("Q")
 DEFAULT_TIMEOUT_MS = 2_000  # assumed for a client that sends no `wait_ms`
 MARGIN_MS = 250  # by which the library's timeout exceeds its `wait_ms`
 
@@ -20,7 +18,7 @@ def deadline_of(wait_ms: int, now: float) -> float:
     return now + timeout_ms / 1000
 
 
-class QuestionQueue(Generic[Q]):
+class QuestionQueue[Q]:
     """One user's unanswered questions. A turn begins with `take`, and ends with `end_turn`."""
 
     def __init__(self) -> None:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from discoagent.agent.local_api.operations import RegisterCall
 from discoagent.agent.registry.consul_files import ConsulFiles
@@ -43,7 +43,6 @@ from discoagent.system.toml_files import REPORTS_MAX
 
 CONSUL_SUFFIXES = (".json", ".hcl")
 LIKELY_MILLISECONDS = 1_000  # an interval without a unit, from here on
-T = TypeVar("T")
 _is_header = re.compile(r"\s*\[\[\s*service\s*\]\]").match
 _names_a_secret = re.compile(r"(?i)auth|cookie|token|key|secret|password").search
 _is_check_header = re.compile(r"\s*\[\[\s*check\s*\]\]").match
@@ -273,7 +272,7 @@ def _paths(directory: str | None, problems: list[Problem], warnings: list[str]) 
         return []
 
 
-def _read_file(path: Path, reader: Callable[[str, str], T], problems: list[Problem]) -> T | None:
+def _read_file[T](path: Path, reader: Callable[[str, str], T], problems: list[Problem]) -> T | None:
     """Return what `reader` makes of the name and the text of a file; or None, and add a problem."""
     name = printable(str(path))  # it is sent to clients, and may not be UTF-8
     try:

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from discoagent.api.protocol import Status
 from discoagent.client import calls
@@ -15,10 +15,8 @@ from discoagent.client.watching.listening import ListenProgress
 from discoagent.client.watching.view import WatchProgress
 from discoagent.model.message import Message
 
-W_contra = TypeVar("W_contra", contravariant=True)
 
-
-class Reader(Protocol[W_contra]):
+class Reader[W](Protocol):
     """The user of a subscription to the topic `name`."""
 
     name: str
@@ -26,7 +24,7 @@ class Reader(Protocol[W_contra]):
     def take_link(self, up: bool) -> None:  # noqa: FBT001 - also the `on_link` of a watch
         """Process that the topic is in place, or that the agent has gone away."""
 
-    def follow(self, make: Callable[[], W_contra]) -> None:
+    def follow(self, make: Callable[[], W]) -> None:
         """Call `make` in a new task, and read its result from now on."""
 
 

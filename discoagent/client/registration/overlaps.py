@@ -6,14 +6,11 @@ that signal handlers may use it: each access to a collection is one atomic opera
 
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
-from typing import Generic, TypeVar
 
 from discoagent.portability import after_fork_in_child
 
-T = TypeVar("T", bound=Hashable)
 
-
-class Overlaps(Generic[T]):
+class Overlaps[T: Hashable]:
     """The subjects of requests that were sent and have no answer yet."""
 
     def __init__(self) -> None:

@@ -2,13 +2,9 @@
 
 import math
 from collections import OrderedDict
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class GracePeriods(Generic[K, V]):
+class GracePeriods[K, V]:
     """Keeps a value for each key until its period ends or is cancelled."""
 
     def __init__(self, seconds: float) -> None:

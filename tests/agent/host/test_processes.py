@@ -8,7 +8,6 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import ParamSpec
 
 import pytest
 
@@ -21,8 +20,6 @@ from tests.machines.probes import LAST_PID
 from tests.waiting import DEADLINE
 
 TRIES = 10
-
-P = ParamSpec("P")
 
 
 class PidTakenError(Exception):
@@ -39,7 +36,7 @@ def another_of_pid(pid: int) -> Iterator[None]:
         yield
 
 
-def chooses_pids(test: Callable[P, None]) -> Callable[P, None]:
+def chooses_pids[**P](test: Callable[P, None]) -> Callable[P, None]:
     """Mark a test that needs a certain pid; it runs again if another process took the pid."""
 
     @functools.wraps(test)

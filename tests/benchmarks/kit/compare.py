@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from itertools import cycle
-from typing import TypeVar
 
 import click
 
@@ -32,7 +31,6 @@ from tests.waiting import wait_until
 
 IN_ZONE_B = 100  # one instance of so many matches the filter
 
-T = TypeVar("T")
 Costs = dict[str, float]  # by unit
 
 
@@ -142,7 +140,7 @@ def _record(number: int) -> dict[str, object]:
     return load.record(number, "web") | {"address": address, "meta": meta}
 
 
-def _compare(figure: str, sides: Sequence[T], turns: int, measure: Callable[[T], Costs]) -> None:
+def _compare[T](figure: str, sides: Sequence[T], turns: int, measure: Callable[[T], Costs]) -> None:
     both = list(zip(*([measure(side) for side in sides] for _ in range(turns)), strict=True))
     for unit in both[0][0]:
         ours, theirs = (statistics.median(it[unit] for it in side) for side in both)
