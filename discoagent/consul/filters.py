@@ -9,6 +9,8 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+lazy import re2
+
 from discoagent.consul.go_strings import unescaped
 from discoagent.errors import FilterError, shorten
 from discoagent.model.filters import DEPTH_MAX, Token, check_length
@@ -227,11 +229,11 @@ class _Parser:
     def _pattern(self, text: str) -> Test:
         """Compile with RE2, which has Go's syntax and never backtracks, as Python's `re` does."""
         try:
-            import re2
-        except ImportError:
+            options = re2.Options()
+        except ImportError as error:
             problem = guarded("the library re2", lambda: missing("re2"))
+            problem = problem or f"re2 cannot be imported ({error}): restart the door"
             raise ValueError(f"for `matches`, the door's {problem}") from None
-        options = re2.Options()
         options.log_errors, options.never_capture, options.max_mem = False, True, PATTERN_MEMORY
         try:
             pattern = re2.compile(_utf8(text), options)

@@ -267,7 +267,8 @@ def packed_bytes(entry: Entry) -> int:
 def bytes_of(changes: Iterable[Change]) -> int:
     """Return the size of changes on the wire, at most."""
     return sum(
-        _head_bytes(it) + sum(map(_step_bytes, it.steps, it.steps.values())) for it in changes
+        _head_bytes(it) + sum(map(_step_bytes, it.steps, it.steps.values(), strict=True))
+        for it in changes
     )
 
 

@@ -81,6 +81,8 @@ def test_short_outages(count: int, busy: bool) -> None:
         cluster.wait_until_known()
 
         until(
-            lambda: all(map(operator.le, descriptors(cluster), (it + ROOM for it in before))),
+            lambda: all(
+                map(operator.le, descriptors(cluster), (it + ROOM for it in before), strict=True)
+            ),
             f"each agent to have no more than {before} descriptors and {ROOM}",
         )

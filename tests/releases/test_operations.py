@@ -19,7 +19,7 @@ def without_additions(now, before):
     if isinstance(now, dict) and isinstance(before, dict):
         return {it: without_additions(now[it], before[it]) for it in now if it in before}
     if isinstance(now, list) and isinstance(before, list) and len(now) == len(before):
-        return list(map(without_additions, now, before))
+        return list(map(without_additions, now, before, strict=False))
     return now
 
 
