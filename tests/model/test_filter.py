@@ -1,7 +1,5 @@
 """The filter language: what each form asks, its laws, and where a wrong one goes wrong."""
 
-from types import MappingProxyType
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -17,7 +15,7 @@ WEB = Instance(
     address="10.0.0.5",
     port=8080,
     tags=("v2", "blue"),
-    meta=MappingProxyType({"zone": "a", "weight": "10", "a.b-c": "x", "quote": 'say "hi"\\'}),
+    meta=frozendict({"zone": "a", "weight": "10", "a.b-c": "x", "quote": 'say "hi"\\'}),
     state="passing",
     lifetime=Lifetime("process", pid=812),
     owner=Owner(1000, 812, "/usr/bin/python3", None),
@@ -33,7 +31,7 @@ DB = Instance(
     address="db.internal",
     port=None,
     tags=(),
-    meta=MappingProxyType({}),
+    meta=frozendict(),
     state="restarting",
     lifetime=Lifetime("static"),
     owner=Owner(0),

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from types import MappingProxyType
 
 from discoagent.model.rows import (
     BODY,
@@ -21,7 +20,7 @@ from discoagent.model.rows import (
 RowKey = tuple[str, ...]
 """`NAME`, `ID` and `NODE`, at the same positions as in a row. That of a meta also has a mark."""
 
-_NONE: Mapping[RowKey, Row] = MappingProxyType({})
+_NONE: Mapping[RowKey, Row] = frozendict()
 
 
 def key_of(row: Row) -> RowKey:
