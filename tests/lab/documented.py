@@ -7,6 +7,7 @@ import contextlib
 import os
 import re
 import shutil
+import sysconfig
 import zipfile
 from importlib import metadata
 
@@ -28,7 +29,7 @@ class Documented(Installed):
 
     def sh(self, script, directory="/"):
         """Run commands under `sh -e`; return how they ended."""
-        script = f'python3() {{ {python()} "$@"; }}\ncd {directory}\n{script}'
+        script = f"cd {directory}\n{script}"
         # `env` itself runs in the host, where a library in our LD_PRELOAD may be missing.
         path = {"PATH": os.environ["PATH"]}
         return self.run(*ENVIRONMENT, "sh", "-ec", script, timeout=SECONDS_MAX, env=path)
@@ -54,7 +55,10 @@ def block(page, heading, number=0):
 
 @contextlib.contextmanager
 def bare_host(directory, within=()):
-    """Boot a host without discoagent. `directory` is CLONES there, with this project as `today`."""
+    """Boot a host with the Python of the tests, and without discoagent.
+
+    `directory` is CLONES there, with this project as `today`.
+    """
     directory.chmod(0o755)
     ignored = shutil.ignore_patterns(".*", "__pycache__", "tests")
     shutil.copytree(ROOT, directory / "today", ignore=ignored)
@@ -64,6 +68,9 @@ def bare_host(directory, within=()):
     shown = [f"{directory}:{CLONES}", f"{wheels}:{WHEELS}"]
     shown += [it for it in binds() if it.endswith(f":{PYTHON}")]
     with Documented({"/etc/pip.conf": PIP}, binds=shown, within=within) as host:
+        for name in ("python3", f"python{sysconfig.get_python_version()}"):
+            if (link := f"/usr/local/bin/{name}") != python():
+                host.check("ln", "-sf", python(), link)
         yield host
 
 

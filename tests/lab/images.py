@@ -8,7 +8,8 @@ import tarfile
 from functools import partial
 from pathlib import Path
 
-from tests.house.project import PACKAGE, ROOT
+from systemd.package.wheels import BUILD_REQUIREMENTS, REQUIREMENTS
+from tests.house.project import PACKAGE
 from tests.lab import podman
 from tests.lab.documented import block
 from tests.lab.enclosed_engines import EnclosedPodman
@@ -17,21 +18,17 @@ from tests.package.building import SECONDS_MAX, copy_of_project, environment_wit
 
 BASE, EXAMPLE = "localhost/base", "localhost/discoagent"
 GUIDE = PACKAGE / "manual" / "containers.md"
-BASE_OPTIONS = (
-    "--variant=essential",
-    "--include=python3-venv,libstdc++6",
-    # The default base, python:3.15-slim, has no bytecode either.
-    '--customize-hook=find "$1/usr" -name "*.pyc" -delete',
-)
+BASE_OPTIONS = ("--variant=essential", "--include=libstdc++6")
 
 
 def missing():
     """Name all that is needed and not here."""
-    return podman.missing() + lacking({"mmdebstrap": "mmdebstrap"})
+    python = ["a Python with a directory of its own"] if sys.base_prefix == "/usr" else []
+    return podman.missing() + lacking({"mmdebstrap": "mmdebstrap"}) + python
 
 
 def base_archive(directory):
-    """Return a tar file of Debian 12 with Python, and with the pinned wheels in /wheels."""
+    """Return a tar file of Debian 12 with our Python, and with the pinned wheels in /wheels."""
     archive = Path(os.environ.get("DISCO_TEST_BASE") or directory / "base.tar")
     if archive.exists():
         return archive
@@ -39,13 +36,19 @@ def base_archive(directory):
     sources = (Path("/etc/apt", it) for it in ("sources.list", "sources.list.d/debian.sources"))
     made, wheels = directory / "unfinished.tar", directory / "wheels"
     run(["mmdebstrap", "--quiet", *BASE_OPTIONS, "bookworm", made, *filter(Path.exists, sources)])
-    download = [sys.executable, "-m", "pip", "download", "-q", "--python-version=3.11"]
-    for pins in (ROOT / "systemd" / "package").glob("*requirements.txt"):
+    download = [sys.executable, "-m", "pip", "download", "-q"]
+    for pins in (REQUIREMENTS, BUILD_REQUIREMENTS):
         run([*download, "--only-binary=:all:", "-d", wheels, "-r", pins])
     with tarfile.open(made, "a") as tar:
         tar.add(wheels, "wheels")
+        tar.add(sys.base_prefix, "usr/local", filter=_without_bytecode)
     shutil.move(made, archive)
     return archive
+
+
+def _without_bytecode(entry):
+    """The default base, python:3.15-slim, has none either."""
+    return None if entry.name.endswith("/__pycache__") else entry
 
 
 def import_base(engine, archive):

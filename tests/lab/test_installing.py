@@ -207,7 +207,5 @@ def commands(page: str) -> list[str]:
     blocks = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     lines = "".join(blocks).splitlines()
     return [
-        re.sub(r" {2,}#.*", "", it)
-        for it in lines
-        if not it.startswith(("python3 -m venv", "export PATH"))
+        re.sub(r" {2,}#.*", "", it) for it in lines if not re.search("-m venv|^export PATH", it)
     ]

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from discoagent import __version__
-from tests.agent.restarting import Witness, told
+from tests.agent.restarting import Witness
 from tests.lab import consumers, netlab
 from tests.lab.documented import CLONES, bare_host, block, blocks
 from tests.lab.fleet import SOCKET
@@ -107,9 +107,6 @@ def changing_the_release_undoes_nothing(lab, host, other, upgrade, rollback):
         for marks, (commands, version) in enumerate(steps, 1):
             runs = consumers.runs(host)
             host.do(commands)
-            # 0.19.0 replicates the arguments of a check. This can go after 0.20.0.
-            assert told(witness.until("updated", "api")) == []
-            witness.events.pop(0)
             peer.saw_nothing()
             assert (status(host)["version"], invocations(host)) == (version, before)
             until(lambda: seen(other, node) == expected, "the same states")
