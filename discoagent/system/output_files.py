@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Literal
 
-from discoagent import durable
+from discoagent import durable, paths
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused
 from discoagent.system.safe_paths import LINKS_MAX
 
@@ -137,7 +137,7 @@ class OutputFile:
         if not self._tidied:
             _remove_leftovers(self.path.parent, stem)
             self._tidied = True
-        former = self.path.stat() if self.path.exists() and not self.path.is_symlink() else None
+        former = None if paths.is_link(self.path) else paths.status(self.path)
         mode = self._new_mode if self._mode is None and former is None else self._mode
         new = self.path.with_name(f".{stem}.{os.getpid()}-{os.urandom(4).hex()}.new")
         try:
@@ -191,7 +191,8 @@ def explained(name: str | Path, verb: str = "written") -> Iterator[None]:
         if error.errno in _NOT_PERMITTED:
             raise Refused(f"{start} by uid {os.geteuid()}: {cause}", kind="permission") from None
         directory = Path(name).parent
-        if error.errno in (errno.ENOENT, errno.ENOTDIR) and not os.path.isdir(directory):
+        has_directory = os.path.isdir(directory)  # only for a message
+        if error.errno in (errno.ENOENT, errno.ENOTDIR) and not has_directory:
             cause = f"there is no directory {directory}"
         elif error.errno == errno.EBUSY:
             cause = "it is mounted alone, so it cannot be replaced; mount the directory instead"
@@ -201,7 +202,7 @@ def explained(name: str | Path, verb: str = "written") -> Iterator[None]:
 
 
 def _refuse_directory(name: str | Path) -> None:
-    if os.path.isdir(name or ".") or str(name).endswith("/"):
+    if paths.is_directory(name or ".") or str(name).endswith("/"):
         raise _not_a_file(name or ".", "a directory")
 
 
@@ -210,7 +211,7 @@ def _not_a_file(name: str | Path, kind: str) -> InvalidRequest:
 
 
 def _leads_to_stream(path: Path) -> bool:
-    return path.exists() and (not path.is_file() or path.is_relative_to("/dev"))
+    return paths.exists(path) and (not paths.is_file(path) or path.is_relative_to("/dev"))
 
 
 def _followed(path: Path, *, any_link: bool) -> Path:
@@ -219,9 +220,9 @@ def _followed(path: Path, *, any_link: bool) -> Path:
         path.stat()  # the kernel refuses some links, such as those of other users in /tmp
     for _ in range(LINKS_MAX):
         path = Path(os.path.realpath(path.parent), path.name)
-        if not path.is_symlink() or _descriptor_at(path) is not None:
+        if not paths.is_link(path) or _descriptor_at(path) is not None:
             return path
-        if path.is_relative_to("/proc") and not path.is_file():
+        if path.is_relative_to("/proc") and not paths.is_file(path):
             return path
         target = path.parent / path.readlink()
         if not any_link:
@@ -233,7 +234,7 @@ def _followed(path: Path, *, any_link: bool) -> Path:
 def _check_link(link: Path, target: Path) -> None:
     """Refuse a link by which another user could make this one overwrite a file."""
     owner = link.lstat().st_uid
-    if owner not in (0, os.geteuid(), (target if target.exists() else target.parent).stat().st_uid):
+    if owner not in (0, os.geteuid(), (paths.status(target) or target.parent.stat()).st_uid):
         raise Refused(
             f"{link} is a link of uid {owner} to {target}, which is not theirs; name that file",
             kind="permission",
@@ -243,7 +244,7 @@ def _check_link(link: Path, target: Path) -> None:
 def _descriptor_at(path: Path) -> int | None:
     """Return the number of the open file of this process that a path stands for, if any."""
     ours = str(path.parent) == os.path.realpath("/proc/self/fd")
-    return int(path.name) if ours and path.is_symlink() else None
+    return int(path.name) if ours and paths.is_link(path) else None
 
 
 def _remove_leftovers(directory: Path, stem: str) -> None:
@@ -252,7 +253,7 @@ def _remove_leftovers(directory: Path, stem: str) -> None:
     with suppress(OSError):
         for path in directory.iterdir():
             found = temporary.fullmatch(path.name)
-            if found and (int(found[1]) == os.getpid() or not Path("/proc", found[1]).exists()):
+            if found and (int(found[1]) == os.getpid() or not paths.may_exist(f"/proc/{found[1]}")):
                 path.unlink()
 
 

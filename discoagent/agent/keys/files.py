@@ -11,6 +11,7 @@ from discoagent.config.config import Config
 from discoagent.config.datacenters import GatewaySettings
 from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, parse_keys
+from discoagent.paths import may_exist
 from discoagent.system import accounts, file_rights, mounts, safe_paths
 from discoagent.system.escapes import printable
 from discoagent.system.text_files import TextFileError, read_text
@@ -38,7 +39,7 @@ def read_keys(path: str, field: str, tried: str | None = None, sharers: str = ""
             text += f"; {file_rights.secret_remedy(path)}"
         elif error.errno == errno.ENOENT and tried:
             text += f"; nor is there {tried}"
-        elif error.errno == errno.ENOENT and sharers and not os.path.islink(path):
+        elif error.errno == errno.ENOENT and sharers and not may_exist(path):
             make = (
                 f"all {sharers} need the same key, so copy it from another one; on the first, "
                 f"`discoctl keygen {path}` makes it"

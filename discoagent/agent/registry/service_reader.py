@@ -13,7 +13,6 @@ A `[[check]]` at the top is a check of the node. Consul's files are in `consul_f
 """
 
 import errno
-import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -36,6 +35,7 @@ from discoagent.core.entry import Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model.check import Check
+from discoagent.paths import is_directory, may_exist
 from discoagent.system import file_rights, safe_paths, toml_files
 from discoagent.system.escapes import printable
 from discoagent.system.text_files import TextFileError, read_text
@@ -219,7 +219,7 @@ def read_all(
                 wanted[key] = service
         problems += twice[:REPORTS_MAX]
     problems += _drop_repeated(checks)[:REPORTS_MAX]
-    if of_consul := [it for it in paths if it.suffix != ".toml" and not os.path.isdir(it)]:
+    if of_consul := [it for it in paths if it.suffix != ".toml" and _may_be_file(it)]:
         consul = ConsulFiles(problems, warnings)
         for path in of_consul:
             _read_file(path, consul.read, problems)
@@ -260,6 +260,13 @@ def _drop_repeated(checks: list[FileCheck]) -> list[Problem]:
     return problems
 
 
+def _may_be_file(path: Path) -> bool:
+    try:
+        return not is_directory(path)
+    except OSError:
+        return True  # reading it reports the error
+
+
 def _paths(directory: str | None, problems: list[Problem], warnings: list[str]) -> list[Path]:
     if directory is None:
         return []
@@ -267,7 +274,7 @@ def _paths(directory: str | None, problems: list[Problem], warnings: list[str]) 
         _check_writers(Path(directory))
         return toml_files.listed(Path(directory), warnings, also=CONSUL_SUFFIXES)
     except TextFileError as error:
-        if error.errno != errno.ENOENT or Path(directory).is_symlink():
+        if error.errno != errno.ENOENT or may_exist(directory):
             problems.append(Problem(directory, None, None, file_rights.with_remedy(error)))
         return []
 
