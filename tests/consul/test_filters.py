@@ -1,5 +1,6 @@
 """Consul's filter language. The expected rows are those that Consul selects."""
 
+import importlib.util
 import sys
 
 import pytest
@@ -129,12 +130,26 @@ def test_a_pattern_does_not_backtrack():
     assert not fits({"Service": {"ID": "a" * 1000 + "!"}})
 
 
-def test_without_re2_only_patterns_are_refused(monkeypatch):
+@pytest.mark.parametrize(
+    ("is_installed", "problem"),
+    [
+        (False, "google-re2 is missing: run .* install"),
+        (True, "cannot be imported .no such symbol"),
+    ],
+)
+def test_without_re2_only_patterns_are_refused(monkeypatch, tmp_path, is_installed, problem):
     monkeypatch.setitem(sys.modules, "re2", None)
+    if is_installed:  # as for a door that has not been restarted after an upgrade
+        del sys.modules["re2"]
+        (tmp_path / "re2.py").write_text("raise ImportError('no such symbol')")
+        monkeypatch.syspath_prepend(tmp_path)
+    spec = importlib.util.find_spec("discoagent.consul.filters")
+    fresh = importlib.util.module_from_spec(spec)  # its lazy import is not resolved yet
+    spec.loader.exec_module(fresh)
 
-    assert parse("Service.ID == a", SHAPE)(ROWS[0])
-    with pytest.raises(InvalidRequest, match=r"google-re2 is missing: run .* install"):
-        parse("Service.ID matches a", SHAPE)
+    assert fresh.parse("ID == a", {"ID": str})({"ID": "a"})
+    with pytest.raises(InvalidRequest, match=problem):
+        fresh.parse("ID matches a", {"ID": str})
 
 
 WORDS = sorted({word for it in [*AS_IN_CONSUL, *MISTAKES] for word in it.split() if len(word) < 40})

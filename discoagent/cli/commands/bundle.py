@@ -22,7 +22,6 @@ from discoagent.model.redaction import (
     HIDDEN,
     join_program,
     redacted_finding,
-    without_output,
     without_values,
 )
 from discoagent.system import output_files
@@ -102,15 +101,6 @@ def _settings(disco: Disco) -> Json:
     return settings
 
 
-def _status(disco: Disco) -> JsonView:
-    status = disco.status()
-    for source in status["join"]:  # An agent of 0.19.0 shows more. This can go after 0.20.0.
-        if source["source"].startswith(EXEC):
-            source["source"] = join_program(source["source"])
-            source["error"] = source["error"] and without_output(source["error"])
-    return status
-
-
 def _finding(finding: Diagnosis) -> Json:
     text, advice = redacted_finding(finding.subject, finding.text, finding.advice)
     return finding._replace(text=text, advice=advice)._asdict()
@@ -118,7 +108,7 @@ def _finding(finding: Diagnosis) -> Json:
 
 PARTS: dict[str, Part] = {
     "versions.json": lambda disco: {**versions()._asdict(), "agent": disco.status()["version"]},
-    "status.json": _status,
+    "status.json": Disco.status,
     "settings.json": _settings,
     "members.json": lambda disco: [_member(it) for it in disco.members()],
     "services.json": lambda disco: disco.services(),

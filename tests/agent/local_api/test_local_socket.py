@@ -35,7 +35,6 @@ def test_hello_and_status(agent: AgentProcess, asker: Raw) -> None:
         "api": 1,
         "wire": 1,
         "pid": agent.pid,
-        "offers": ["resume", "owner", "retry", "key", "only", "multiplex"],
     }
     assert (status["ready"], status["alone"], status["isolated"]) == (True, False, False)
     assert status["socket"] == agent.socket

@@ -235,7 +235,7 @@ def test_additions_of_a_later_version_are_ignored() -> None:
 def test_each_check_that_is_accepted_can_be_shown(valid: Check) -> None:
     """Each field that a reader knows is left out, or gets a value of each type."""
     whole = held(valid, "critical", reason="it hangs")
-    details = ("output", "ago_ms", "took_ms", "failures", "penalty")
+    details = ("output", "ago_ms", "took_ms", "failures")
     values: list[object] = [None, True, -1, 0.5, nan, "", "a", b"a", [], [1], {}]
     checks = [{key: it for key, it in whole.items() if key != gone} for gone in whole]
     checks += [whole | {key: it} for key in (*whole, *Check._fields, *details) for it in values]
