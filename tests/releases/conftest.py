@@ -5,8 +5,18 @@ import functools
 
 import pytest
 
-from tests.releases.known import NoHistoryError, checkout
+from tests.releases.known import PREVIOUS, NoHistoryError, checkout
 from tests.releases.running import Code
+
+# The first releases need this function, which conda-forge's Python lacks.
+PIDFD_OPEN = """
+import ctypes, os
+def pidfd_open(pid, flags=0):
+    if (fd := ctypes.CDLL(None, use_errno=True).syscall(434, pid, flags)) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return fd
+vars(os).setdefault("pidfd_open", pidfd_open)
+"""
 
 
 @pytest.fixture(scope="session")
@@ -26,6 +36,6 @@ def code_of(request, tmp_path_factory):
                     checkout(release, directory)
             except NoHistoryError as error:
                 pytest.skip(str(error))
-        return Code(root, release.version)
+        return Code(root, release.version, "" if release == PREVIOUS else PIDFD_OPEN)
 
     return extract

@@ -1,4 +1,4 @@
-"""The maintenance of ids over an upgrade and a rollback. The previous release has no such table."""
+"""The maintenance of ids over an upgrade and a rollback."""
 
 from signal import SIGKILL, SIGTERM
 
@@ -19,7 +19,7 @@ def registered(host, name):
 
 
 @pytest.mark.parametrize("end", [SIGTERM, SIGKILL], ids=str)
-def test_a_second_upgrade_revives_no_maintenance(code_of, end):
+def test_each_release_continues_the_table_of_the_other(code_of, end):
     names = ("absent", "ended", "kept")
     with Site() as site:
         host = site.host("a").start(TODAY)
@@ -31,11 +31,11 @@ def test_a_second_upgrade_revives_no_maintenance(code_of, end):
 
         host.start(code_of(PREVIOUS))
         host.ask("maint", id="ended", on=False)
-        assert [registered(host, it) for it in names] == ["passing", "passing", "maint"]
+        assert [registered(host, it) for it in names] == ["maint", "passing", "maint"]
         host.stop(end)
 
         host.start(TODAY)
-        assert [registered(host, it) for it in names] == ["passing", "passing", "maint"]
+        assert [registered(host, it) for it in names] == ["maint", "passing", "maint"]
         for name in names:
             host.ask("deregister", id=name, own=True)
-        assert [registered(host, it) for it in names] == ["passing", "passing", "maint"]
+        assert [registered(host, it) for it in names] == ["maint", "passing", "maint"]

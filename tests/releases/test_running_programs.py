@@ -374,14 +374,6 @@ def test_an_application(site, installed, host, flavour):
     assert program.code() == 0
 
 
-def test_a_rollback_before_the_first_name_is_used(code_of, host):
-    program = f"""import discoagent
-discoagent.__path__[:] = [{str(code_of(PREVIOUS).root / "discoagent")!r}]
-print(discoagent.Disco({host.socket!r}, timeout=30).resolve("web").port)"""
-
-    assert TODAY.run([sys.executable, "-c", program]) == "8080\n"
-
-
 def test_discoctl_run_registers_again_and_drains(site, installed, host):
     words = ["run", "api", "--port=80", "--drain=10m", "--", "cat"]
     run = discoctl(site, installed.code, host, *words)

@@ -1,4 +1,4 @@
-"""Checks run with their whole commands and URLs beside the previous release, which shows them."""
+"""Checks run with their whole commands and URLs beside the previous release."""
 
 import shutil
 import signal
@@ -69,11 +69,11 @@ def test_an_upgrade_and_a_rollback_in_a_mixed_cluster(code_of, end):
             "register", service="db", lifetime=["static"], checks=[it.packed() for it in checks[:2]]
         )
         owner.ask("add-node-check", check=checks[2].packed())
-        wait_until(lambda: all(listed(it) == list(map(str, checks)) for it in peers))
+        concealed = ["exec:touch ...", f"{url}/health?...", "exec:touch ..."]
+        wait_until(lambda: all(listed(it) == concealed for it in peers))
 
         owner.stop(end)
         owner.start(TODAY)
-        concealed = ["exec:touch ...", f"{url}/health?...", "exec:touch ..."]
         wait_until(lambda: all(listed(it) == concealed for it in (owner, *peers)))
         wait_touched(*files[:2])
         wait_requested(paths)
@@ -82,7 +82,7 @@ def test_an_upgrade_and_a_rollback_in_a_mixed_cluster(code_of, end):
         owner.ask("add-check", id="db", check=checks[2].packed())
         owner.stop(end)
         owner.start(previous)
-        wait_until(lambda: all(listed(it) == list(map(str, checks)) for it in peers))
+        wait_until(lambda: all(listed(it) == [*concealed, "exec:touch ..."] for it in peers))
         wait_touched(*files)
         wait_requested(paths)
         assert [it.dropped() for it in peers] == [{}, {}]
