@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from jsonschema import Draft202012Validator
@@ -161,12 +162,14 @@ def test_a_validator_accepts_the_document():
 
 @pytest.mark.doors
 def test_a_generated_client_registers_resolves_and_deregisters(host, tmp_path):
-    pytest.importorskip("openapi_python_client")
+    python = Path(sys.prefix, "generator/bin/python")
+    if not python.exists():
+        pytest.skip("needs openapi-python-client: run .ci/generator")
     (tmp_path / "config.json").write_text('{"post_hooks": []}')
-    generate = [sys.executable, "-m", "openapi_python_client", "generate", "--fail-on-warning"]
+    generate = [python, "-m", "openapi_python_client", "generate", "--fail-on-warning"]
     generate += [f"--path={FILE}", "--meta=none", "--output-path=generated", "--config=config.json"]
     subprocess.run(generate, cwd=tmp_path, check=True)
 
-    use = [sys.executable, "-c", CLIENT, f"http://127.0.0.1:{host.door.port}"]
+    use = [python, "-c", CLIENT, f"http://127.0.0.1:{host.door.port}"]
     printed = subprocess.check_output(use, cwd=tmp_path, text=True)
     assert printed.split() == ["passing", "81", "one", "1", "deregistered"]

@@ -8,6 +8,7 @@ import signal
 import sys
 from contextlib import ExitStack, contextmanager, suppress
 from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 
@@ -29,7 +30,7 @@ pytestmark = [
 
 APP = "tests.doors.worker_app"
 REQUESTS_MAX = 3
-UWSGI = "uwsgi_python{}{}".format(*sys.version_info)  # Debian's, with the plugin for this Python
+UWSGI = Path(sys.executable).with_name("uwsgi")
 SERVERS = ["gunicorn", "gunicorn --preload", "gunicorn --reuse-port", "uvicorn"]
 
 # Like systemd, it keeps the socket that it passes on. Arguments: the port, and a command.
@@ -74,10 +75,10 @@ class Site:
         return [sys.executable, "-m", "uvicorn", *where, *flags, "--factory", f"{APP}:asgi"]
 
     def uwsgi(self, *flags):
-        if shutil.which(UWSGI) is None:
-            pytest.skip(f"needs {UWSGI}, of the package uwsgi-plugin-python3")
-        usual = ["--master", "--enable-threads", "--die-on-term", "--virtualenv", sys.prefix]
-        return [UWSGI, *usual, *flags, "--module", "tests.doors.uwsgi_app"]
+        if not UWSGI.exists():
+            pytest.skip("needs pyuwsgi from PyPI")
+        usual = ["--master", "--enable-threads", "--die-on-term"]
+        return [str(UWSGI), *usual, *flags, "--module", "tests.doors.uwsgi_app"]
 
     def granian(self, method, workers):
         pytest.importorskip("granian")
