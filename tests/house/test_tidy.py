@@ -45,7 +45,7 @@ def test_documents_refer_to_paths_that_exist() -> None:
 
 def test_the_readme_has_one_command_for_each_job() -> None:
     """One line sets up and runs the main job, one the tests. The CI takes it from the README."""
-    commands = re.findall(r"^python3 -m venv .*$", _text(ROOT / "README.md"), re.MULTILINE)
+    commands = re.findall(r"^python3.15 -m venv .*$", _text(ROOT / "README.md"), re.MULTILINE)
     main_job = [command for command in commands if command.endswith("discoctl dev")]
     tests = [command for command in commands if "pytest" in command]
     script = _text(ROOT / ".ci" / "run")
