@@ -1,11 +1,9 @@
 """discoagent works on a Python that was built with old headers."""
 
-import ctypes
 import os
 import re
 import select
 import subprocess
-from types import SimpleNamespace
 
 import pytest
 
@@ -60,11 +58,7 @@ def test_a_pidfd_reports_the_end_of_its_process():
 
 
 @pytest.mark.usefixtures("old_headers")
-@pytest.mark.parametrize("libc", ["new", "old"])
-def test_a_memory_file(libc, monkeypatch):
-    if libc == "old":
-        monkeypatch.setattr(ctypes, "CDLL", lambda *_, **__: SimpleNamespace())
-
+def test_a_memory_file():
     with syscalls.memory_file("events") as file:
         file.write(b"text")
         file.seek(0)

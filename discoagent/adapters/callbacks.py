@@ -1,7 +1,7 @@
 """Runs an application's async functions apart from the adapter's own task.
 
-Before Python 3.13, a failed TaskGroup leaves its task marked as cancelled. In an adapter's task,
-that would look like a request to stop.
+A callback may cancel its task and catch that, which leaves the task marked as cancelled. In an
+adapter's task, that would look like a request to stop.
 """
 
 import asyncio

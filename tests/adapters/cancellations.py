@@ -1,14 +1,12 @@
-"""What leaves a task marked as cancelled before Python 3.13."""
+"""A callback that leaves its task marked as cancelled."""
 
 import asyncio
+from contextlib import suppress
 
 
-async def fail_in_task_group():
-    """Raise an ExceptionGroup of one LookupError, while the group waits for its task."""
-
-    async def fail():
+async def fail_after_a_cancellation():
+    """Cancel the task and catch that, as a hand-written timeout does. Then raise LookupError."""
+    asyncio.current_task().cancel()
+    with suppress(asyncio.CancelledError):
         await asyncio.sleep(0)
-        raise LookupError("no such user")
-
-    async with asyncio.TaskGroup() as group:
-        group.create_task(fail())
+    raise LookupError("no such user")

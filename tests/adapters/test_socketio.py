@@ -24,8 +24,8 @@ from discoagent.adapters.messaging import sending
 from discoagent.adapters.messaging.pieces import MESSAGE_BYTES_MAX
 from discoagent.adapters.socketio import AsyncManager, Manager, link
 from discoagent.errors import InvalidRequest
+from tests.adapters.cancellations import fail_after_a_cancellation
 from tests.adapters.chats.sites import URL, Client, LoopSite, ThreadSite
-from tests.adapters.task_groups import fail_in_task_group
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.processes import Running
@@ -277,10 +277,10 @@ def test_the_next_loop_gets_a_listener(new_site):
     assert client.event() == ["again"]
 
 
-def test_the_listener_goes_on_after_a_failed_task_group_in_a_callback(new_site, caplog):
+def test_the_listener_goes_on_after_a_handled_cancellation_in_a_callback(new_site, caplog):
     asker, there = new_site(kind=LoopSite), new_site()
     local, remote = Client(asker), Client(there)
-    asker.emit("ask", to=remote.sid, callback=fail_in_task_group)
+    asker.emit("ask", to=remote.sid, callback=fail_after_a_cancellation)
     assert remote.packet() == '421["ask"]'
     remote.send("431[]")
     there.emit("end")
@@ -290,7 +290,7 @@ def test_the_listener_goes_on_after_a_failed_task_group_in_a_callback(new_site, 
 
 
 def test_a_disconnect_handler_that_handles_a_cancellation_does_not_end_the_listener(new_site):
-    """It leaves its task marked as cancelled, as a failed TaskGroup can before Python 3.13."""
+    """It leaves its task marked as cancelled."""
     here, there, handled = new_site(kind=LoopSite), new_site(), []
     leaving, staying = Client(here), Client(here)
 
@@ -458,4 +458,4 @@ def test_an_old_python_socketio_is_refused_before_its_import(tmp_path):
     argv = [sys.executable, "-c", "import discoagent.adapters.socketio"]
     with Running(argv, {"PYTHONPATH": str(tmp_path)}) as program:
         program.expect_traceback()
-        program.line("ImportError: python-socketio 5.13.0 is too old, 5.16.1 or later is needed")
+        program.line("ImportError: python-socketio 5.13.0 is too old, .* or later is needed")

@@ -14,7 +14,7 @@ PRELUDE = """
 import asyncio, gc, multiprocessing, os, signal, sys, threading, warnings
 from discoagent import Disco, DiscoError
 from discoagent.aio import AsyncDisco
-warnings.filterwarnings("ignore", "This process .* is multi-threaded")  # since Python 3.12
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 
 def in_child(work):
     if (child := os.fork()) == 0:

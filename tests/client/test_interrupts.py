@@ -50,7 +50,6 @@ def interrupted(
         return trace
 
     before = sys.gettrace()
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before the first `settrace`
     sys.settrace(trace)
     try:
         work()

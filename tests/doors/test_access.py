@@ -1,4 +1,4 @@
-"""No form of a request changes its rights. `.ci/versions` runs this with earlier aiohttp, too."""
+"""No form of a request changes its rights."""
 
 import gzip
 import re
@@ -120,7 +120,7 @@ def test_the_plain_listener_ignores_the_scheme_and_the_host_of_a_target(door):
 
 @pytest.mark.parametrize(("token", "expected"), [("", 403), (READ_TOKEN, 413)])
 def test_a_compressed_body_costs_little_memory(door, token, expected):
-    """Earlier versions of aiohttp unpack all that arrives, before the door has seen the token."""
+    """By itself aiohttp unpacks what arrives, before the door has seen the token."""
 
     def peak_kib():
         return int(

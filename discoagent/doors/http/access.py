@@ -132,8 +132,7 @@ def read_token_refusal() -> Refused:
 def _is_plain(request: web.BaseRequest) -> bool:
     """Return whether a request is known to come from the plain listener.
 
-    `request.secure` will not do: aiohttp before 3.14.4 takes it from the request line, which the
-    client writes. A connection that is lost has no transport, and may have had TLS.
+    `request.secure` will not do: a connection that is lost has no transport, and may have had TLS.
     """
     transport = request.transport
     return transport is not None and transport.get_extra_info("sslcontext") is None

@@ -26,7 +26,7 @@ def test_a_message_comes_by_stdin_and_environment(disco, monkeypatch, tmp_path):
     """No shell reads it, and it is UTF-8 even where the locale is ASCII."""
     for name, value in {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}.items():
         monkeypatch.setenv(name, value)
-    # In that locale, a non-ASCII path breaks .pth files in Python 3.11, and C extensions in 3.15.
+    # In that locale, a non-ASCII path breaks C extensions.
     if not str(tmp_path).isascii():
         pytest.skip("needs a temporary directory with an ASCII path")
     links = [tmp_path / str(number) for number in range(len(sys.path))]
