@@ -57,7 +57,7 @@ def amend(held: HeldRegistration, call: Call[Row]) -> None:
 
 def _as_sent(value: object) -> object:
     """Return a value with plain `str` and `int` instead of subclasses, as the agent gets it."""
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return {key: _as_sent(it) for key, it in value.items()}
     if isinstance(value, list | tuple):
         return [_as_sent(it) for it in value]
