@@ -5,7 +5,7 @@ mixer suffice: a chance collision delays one repair until the next change.
 """
 
 from functools import lru_cache
-from hashlib import blake2b
+lazy from hashlib import blake2b  # it maps OpenSSL, which few applications need
 
 _MASK = (1 << 64) - 1
 

@@ -13,11 +13,11 @@ import os
 import re
 import stat
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Literal
+lazy import tempfile
 
 from discoagent import durable, paths
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused

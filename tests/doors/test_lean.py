@@ -22,7 +22,7 @@ from tests.processes import ROOT
 from tests.waiting import DEADLINE
 
 HTTP, DNS = "discoagent.doors.http.__main__", "discoagent.doors.dns.__main__"
-UNNEEDED = ("/_ssl.", "/_hashlib.", "/libcrypto.", "/_bz2.", "/_lzma.", "/_uuid.")
+UNNEEDED = ("/_ssl.", "/_hashlib.", "/libcrypto.", "/_bz2.", "/_lzma.", "/_uuid.", "/_zstd.")
 
 
 @pytest.fixture(scope="module")
@@ -91,6 +91,22 @@ def test_a_python_without_hashes_of_its_own_keeps_openssl():
         f"import {DNS}, hashlib; print(hashlib.sha256(b'a').hexdigest())"
     )
     assert printed(program) == [hashlib.sha256(b"a").hexdigest()]
+
+
+def test_the_agent_maps_no_compressor():
+    with (
+        scratch_directory() as directory,
+        start_agent(directory, program="discoagent.agent.__main__") as agent,
+    ):
+        maps = Path(f"/proc/{agent.pid}/maps").read_text()
+
+    assert [it for it in ("/_bz2.", "/_lzma.", "/_zstd.") if it in maps] == []
+
+
+def test_the_blocking_library_does_not_load_openssl():
+    assert printed("import sys; from discoagent import Disco; print('hashlib' in sys.modules)") == [
+        "False"
+    ]
 
 
 def test_the_client_library_hides_nothing():

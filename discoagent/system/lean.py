@@ -1,4 +1,4 @@
-"""Keeps optional parts of the standard library out of the programs of the doors.
+"""Keeps optional parts of the standard library out of our programs.
 
 Only a program may do that, never a library: it changes the whole process.
 """
@@ -6,14 +6,15 @@ Only a program may do that, never a library: it changes the whole process.
 import sys
 from importlib.util import find_spec
 
+COMPRESSORS = ("_bz2", "_lzma", "_zstd")  # `shutil` only tries to import them
+
 
 def leave_out_libraries() -> None:
     """Hide modules that map libraries which a door does not need. It spares those already loaded.
 
     Call it before the first import of `hashlib`. `ssl` works without any of them.
     """
-    # `shutil` and `uuid` only try to import these.
-    hide("_bz2", "_lzma", "_uuid", "_zstd")
+    hide(*COMPRESSORS, "_uuid")
     if _has_own_hashes():
         hide("_hashlib")  # it maps OpenSSL's libcrypto
 
