@@ -10,6 +10,7 @@ as usable that a rule pauses.
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
+from math import inf
 
 from discoagent.core import traffic
 from discoagent.core.digest import mix, name_hash
@@ -33,7 +34,8 @@ class RuleExchange:
     def __init__(self, replica: Replica, rules: RuleMap) -> None:
         self._replica, self.rules = replica, rules
         self._rounds = 0
-        self._has_met_peer = False
+        self._first_met_at = inf
+        self._met: set[str] | None = set()  # the only peers that are served; None: all are
         self._asked: dict[str, int] = {}  # their latest versions; empty unless we withhold
         self._has_answer = False
         self._deferred: dict[str, Envelope] = {}
@@ -72,6 +74,8 @@ class RuleExchange:
 
     def repair(self, now: float) -> list[Effect]:
         """Run one round: send the map to those of a few peers that have another one."""
+        if now - self._first_met_at > self._replica.timing.down_after:
+            self._met = None
         if self._asked:  # a request or its answer may be lost
             return self._send(self._asked, Extent.ASKING, now)
         if not self.rules.latest:
@@ -111,7 +115,9 @@ class RuleExchange:
         peer = self._replica.peer(sender.node)
         if peer is None or peer.replica != sender or peer.state not in PRESENT:
             return []
-        self._has_met_peer = True
+        if self._met is not None:
+            self._met.add(sender.node)
+            self._first_met_at = min(self._first_met_at, now)
         version = traffic.latest_of(message.features)
         # A peer is asked again, because the first request may have arrived before it knew us.
         may_ask = sender.node in self._asked or len(self._asked) < DRAWN
@@ -122,10 +128,11 @@ class RuleExchange:
 
     def defers(self, envelope: Envelope) -> bool:
         """Return whether a message must wait; `take_deferred` returns it later."""
-        if self._serves or type(envelope.message) is not SyncRequest or envelope.sender is None:
+        sender = envelope.sender
+        if type(envelope.message) is not SyncRequest or sender is None or self._serves(sender.node):
             return False
         if len(self._deferred) < DEFERRED_MAX:
-            self._deferred[envelope.sender.node] = envelope
+            self._deferred[sender.node] = envelope
         return True
 
     def stop_withholding(self) -> None:
@@ -136,11 +143,8 @@ class RuleExchange:
 
     def take_deferred(self) -> list[Envelope]:
         """Return the messages that need not wait any longer, for `Replica.receive`."""
-        if not self._serves:
-            return []
-        deferred, self._deferred = self._deferred, {}
-        return list(deferred.values())
+        return [self._deferred.pop(it) for it in list(self._deferred) if self._serves(it)]
 
-    @property
-    def _serves(self) -> bool:
-        return self._has_met_peer and not self._asked
+    def _serves(self, node: str) -> bool:
+        """Return whether a peer is served. Its request can overtake the Welcome with its rules."""
+        return not self._asked and (self._met is None or node in self._met)

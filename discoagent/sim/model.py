@@ -18,6 +18,7 @@ from discoagent.core.membership import Membership, member_entry
 from discoagent.core.peer import Peer
 from discoagent.core.replica import Replica
 from discoagent.core.rule_exchange import RuleExchange
+from discoagent.core.traffic import Action, RuleMap
 
 CHECKPOINT = 64  # steps between two stored states of an incarnation
 ACTOR_BYTES = 1_500
@@ -56,14 +57,20 @@ def port_of(instance: Entry) -> int:
 class BodyReader:
     """The `InstanceReader` of a simulated agent. Each instance has the address of its host."""
 
+    def __init__(self, rules: RuleMap | None = None) -> None:
+        self._rules = rules
+
     def is_usable(self, instance: Entry) -> bool:
         """Return whether an instance may get calls."""
         assert isinstance(instance.body, bytes)
         return not instance.body.endswith(IN_MAINTENANCE)
 
-    def is_paused(self, _node: str, _instance: Entry) -> bool:
-        """Return whether a traffic rule pauses an instance: worlds that keep any have no rules."""
-        return False
+    def is_paused(self, node: str, instance: Entry) -> bool:
+        """Return whether a traffic rule pauses an instance. Its id is its only tag."""
+        if self._rules is None:
+            return False
+        found = self._rules.selecting(instance.name, node, (instance.id,))
+        return any(it.action is Action.PAUSE for it in found)
 
     def ports(self, _endpoint: str, instances: Iterable[Entry]) -> list[tuple[Entry, int]]:
         """Return the usable instances, each with its port."""

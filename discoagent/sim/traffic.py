@@ -35,6 +35,11 @@ class RuledHost(Host):
         assert self._exchange is not None
         return self._exchange
 
+    @property
+    def reader(self) -> BodyReader:
+        """The `InstanceReader` of its agent, with its present rules."""
+        return BodyReader(self.rules)
+
     def begin(
         self,
         incarnation: int,
@@ -61,6 +66,8 @@ class RuledHost(Host):
         assert to.exchange is not None
         self.rules = deepcopy(to.exchange.rules)
         super().roll_back(to)
+        if self.replica is not None and self.world.profile.serving:
+            self.replica.keep_instances(self.reader)
         present = {id(to.replica): self.replica, id(to.exchange.rules): self.rules}
         self._continue_with(deepcopy(to.exchange, present))
 
@@ -72,8 +79,7 @@ class RuledHost(Host):
 
     def is_paused(self, entry: Entry) -> bool:
         """Return whether this host's rules pause one of its entries."""
-        found = self.rules.selecting(entry.name, self.node, (entry.id,))
-        return entry.kind is Kind.SERVICE and any(it.action is Action.PAUSE for it in found)
+        return entry.kind is Kind.SERVICE and self.reader.is_paused(self.node, entry)
 
     def outdated(self) -> list[Entry]:
         """Return the instances of the chain that lack the effect of the rules."""
@@ -135,6 +141,8 @@ class RuledHost(Host):
         self.later(REPAIR_SECONDS, self._repair)
 
     def _apply(self, label: str, effects: list[Effect]) -> None:
+        if self.replica is not None and self.world.profile.serving:
+            effects = effects + self.replica.remove_paused(self.clock())
         self.done(label, effects)
         if not self._is_spreading:
             self._take_turn()

@@ -32,7 +32,41 @@ def successors_are_ignored(patch):
 
 @mutants.caught_by(stories.test_the_agents_of_all_servers_end_within_seconds)
 def a_silent_node_is_a_successor(patch):
-    rewrite(patch, Keeper, "_living", "is NodeState.ALIVE", "in PRESENT")
+    rewrite(patch, Keeper, "_is_current", "is NodeState.ALIVE", "in PRESENT")
+
+
+@mutants.caught_by(stories.test_a_paused_host_that_is_repaired_first_is_no_successor)
+def a_paused_instance_is_a_successor(patch):
+    rewrite(patch, Keeper, "_living", " if not reader.is_paused(node.name, it)", "")
+
+
+@mutants.caught_by(
+    stories.test_the_first_repaired_host_is_no_successor_before_its_changes_have_arrived
+)
+def a_node_counts_as_soon_as_it_returns(patch):
+    rewrite(patch, Keeper, "_is_current", "has_returned and ", "False and ")
+
+
+@mutants.caught_by(stories.test_a_successor_counts_although_its_latest_changes_are_missing)
+def each_node_with_missing_changes_is_doubted(patch):
+    rewrite(patch, Keeper, "_is_current", "has_returned and ", "")
+
+
+@mutants.caught_by(partial(stories.test_a_pause_is_the_cause_of_the_removal, "crash", 1))
+def a_paused_instance_is_kept(patch):
+    rewrite(patch, Keeper, "kept", " if not self.reader.is_paused(node.name, it)", "")
+
+
+@mutants.caught_by(partial(stories.test_a_pause_is_the_cause_of_the_removal, "crash", 1))
+def a_paused_instance_is_merely_lost(patch):
+    patch.setattr(Keeper, "attribute_pauses", lambda _, effects: effects)
+
+
+@mutants.caught_by(
+    with_patch(partial(stories.test_a_server_stays_while_its_queue_is_full, diallers=0))
+)
+def the_keeper_relies_on_the_dialler(patch):
+    rewrite(patch, Keeper, "_begin_attempts", "peer.node.has_kept and ", "False and ")
 
 
 @mutants.caught_by(partial(dead_host, "power"))

@@ -184,3 +184,11 @@ class Interference:
                 rule.take(channel, frame)
                 return True
         return False
+
+
+def drop_for(world, seconds, source, target, kinds):
+    """Lose the messages of these kinds from one node to another, for the next seconds."""
+    until = world.now + seconds
+    Interference(world).keep(
+        source, target, lambda it: isinstance(it, kinds) and world.now < until, ALWAYS
+    )

@@ -137,6 +137,15 @@ def test_another_event_clears_the_lost_instances(out, event):
     assert proxy.text_after(GRACE) == ""
 
 
+@pytest.mark.parametrize("paused", "bc")
+def test_only_the_paused_one_of_the_lost_instances_goes(out, paused):
+    proxy = Proxy(out)
+    proxy.set_peers(down=2)
+    for node in "bc":
+        proxy.lose(node, "traffic" if node == paused else "node-down")
+    assert proxy.text_after(LONG) == "bc".replace(paused, "")
+
+
 @pytest.mark.parametrize("text", [NAMED, ALL], ids=["by name", "all services"])
 def test_lost_instances_in_maintenance_do_not_freeze_the_file(out, text):
     proxy, resting = Proxy(out, text), row(node="c", overlay="maint")

@@ -37,13 +37,13 @@ class GracePeriods:
         self._now = 0.0
 
     def take_event(self, event: Event) -> None:
-        """Collect a removal by `node-down`; any other event clears its service's lost instances."""
+        """Collect a removal by `node-down`. An event from a living node clears its service's."""
         instance = event.instance or event.before
         if not self._keep_lost or instance is None:
             return
         if event.kind == "removed" and event.cause == "node-down":
             self.lost.setdefault(instance.service, []).append(instance)
-        else:
+        elif (event.kind, event.cause) != ("removed", "traffic"):  # a pause on another lost node
             self.lost.pop(instance.service, None)
 
     def take_status(self, status: Mapping[str, Any]) -> None:
