@@ -9,7 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from discoagent.client.answers import Listing
-from discoagent.client.choice import AwaitedInstances, by_key, choose, enough, in_order, resolvable
+from discoagent.client.choice import (
+    AwaitedInstances,
+    best,
+    by_key,
+    choose,
+    enough,
+    in_order,
+    resolvable,
+)
 from discoagent.model.instance import Body, Instance, InstanceState, Lifetime, Member, Owner
 from tests.client.specimens import row
 
@@ -187,3 +195,25 @@ def test_a_wait_agrees_with_a_count_of_all_instances(goal):
 
         selected = [it for (_, node), it in sorted(present.items()) if node == "a" and it.tags]
         assert (awaited.all(), awaited.is_met) == (selected, goal(selected))
+
+
+@pytest.mark.parametrize(
+    ("heavy", "light", "chosen"),
+    [
+        ("warning", "passing", "ab"),
+        ("warning", "warning", "ab"),
+        ("passing", "warning", "a"),
+        ("restarting", "passing", "b"),
+        ("suspect", "passing", "b"),
+    ],
+)
+def test_a_heavy_instance_with_a_warning_does_not_leave_all_calls_to_a_canary(heavy, light, chosen):
+    instances = [
+        replace(WEB, node=node, state=state, weights={"passing": weight, "warning": weight})
+        for node, state, weight in (("a", heavy, 19), ("b", light, 1))
+    ]
+    assert "".join(it.node for it in best(instances)) == chosen
+
+
+def test_an_instance_with_a_warning_yields_to_an_equal_one():
+    assert best([replace(WEB, node="b", state="warning"), WEB]) == [WEB]

@@ -292,3 +292,23 @@ def test_a_registration_is_one_request_to_the_agent(host, monkeypatch):
         await registrar.deregister(ONE, "once", "1")
 
     beside_a_follower(host.agent.socket, scenario)
+
+
+@pytest.mark.parametrize("own", [1, 5])
+def test_a_client_that_registers_what_it_has_read_keeps_its_own_weights(host, own):
+    name, weights = f"reread{own}", {"Passing": own, "Warning": 1}
+    put(host, "service/register", {"Name": name, **({"Weights": weights} if own > 1 else {})})
+    host.disco.weight_traffic(name, 19)
+
+    def in_effect():
+        (entry,) = host.door.ask(f"/v1/health/service/{name}").json
+        (listed,) = host.door.ask(f"/v1/catalog/service/{name}").json
+        return entry["Service"]["Weights"]["Passing"], listed["ServiceWeights"]["Passing"]
+
+    wait_until(lambda: in_effect() == (19, 19))
+    read = host.door.ask(f"/v1/agent/service/{name}").json
+    assert read["Weights"] == host.door.ask("/v1/agent/services").json[name]["Weights"] == weights
+
+    put(host, "service/register", {"Name": name, "Weights": read["Weights"], "Tags": ["v2"]})
+    host.disco.weight_traffic(name, None)
+    wait_until(lambda: in_effect() == (own, own))
