@@ -7,8 +7,9 @@ import sys
 import pytest
 
 from discoagent.client import Disco
-from tests.agent.harness import STEADY, Cluster
+from tests.agent.harness import STEADY, Cluster, scratch_directory, start_agent
 from tests.cli.ctl import ANSWER_SECONDS, ctl
+from tests.ports import free_address
 from tests.waiting import wait_until
 
 
@@ -168,3 +169,32 @@ def test_a_client_does_not_restore_the_weight_of_a_rule_as_its_own(own_disco, ag
     own_disco.weight_traffic("db", None)
 
     assert own_disco.get("db").weights == {"passing": 5, "warning": 2}
+
+
+def test_other_spellings_are_named(ask, disco):
+    remark = "not selected, because the letter case differs: API,Blue\n"
+    disco.register("API", port=82, tags=["blue"])
+    disco.register("api", port=83, tags=["Blue"])
+
+    paused = ask("traffic", "pause", "api", "--tag", "blue")
+    assert (paused.code, paused.err) == (0, f"discoctl: {remark}")
+    missed = ask("traffic", "weight", "api", "2", "--tag", "GREEN")
+    assert (missed.code, "case differs: green\n" in missed.err) == (1, True)
+    assert ask("traffic", "weight", "api", "2", "--tag", "green").err == ""
+
+
+@pytest.mark.parametrize(
+    ("seeds", "code"), [(["other"], 5), (["own", "other"], 5), (["own"], 0), ([], 0)], ids=str
+)
+def test_a_pause_on_an_agent_that_is_alone(ask, monkeypatch, seeds, code):
+    endpoints = {it: free_address() for it in ("own", "other")}
+    join = [endpoints[it] for it in seeds]
+    with (
+        scratch_directory() as directory,
+        start_agent(directory, bind=endpoints["own"], join=join) as agent,
+    ):
+        monkeypatch.setenv("DISCO_SOCKET", agent.socket)
+
+        paused = ask("traffic", "pause", "shop", "--in-advance")
+
+        assert (paused.code, "a is alone" in paused.err) == (code, bool(code))
