@@ -38,6 +38,14 @@ static_resources:
                       domains: [discoagent-xds]
                     - name: services
                       domains: ["*"]
+                      retry_policy:  # a request to a dead host goes to another one
+                        retry_on: connect-failure
+                        num_retries: 3
+                        host_selection_retry_max_attempts: 20
+                        retry_host_predicate:
+                          - name: envoy.retry_host_predicates.previous_hosts
+                            typed_config:
+                              "@type": type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
                       routes:
                         # The defaults end a call after 15 s, and an idle stream after 5 minutes.
                         - match: { prefix: /, grpc: {} }
@@ -70,8 +78,8 @@ static_resources:
     # - name: web-v2
     #   type: EDS
     #   eds_cluster_config: { service_name: v2.web, eds_config: { ads: {} } }
-    #   circuit_breakers:  # each default is 1,024
-    #     thresholds: [{ max_connections: 1000000, max_pending_requests: 1000000, max_requests: 1000000 }]
+    #   circuit_breakers:  # the defaults are 1,024, and 3 retries at a time
+    #     thresholds: [{ max_connections: 1000000, max_pending_requests: 1000000, max_requests: 1000000, max_retries: 1000000 }]
     #   typed_extension_protocol_options:  # the default is HTTP/1.1, which cannot carry gRPC
     #     envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
     #       "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions

@@ -1,8 +1,10 @@
 """The guide's script deploys twice in a row while a host is down, and fails safely."""
 
 import os
+import random
 import signal
 import subprocess
+from itertools import cycle, islice, product
 
 import pytest
 
@@ -11,6 +13,7 @@ from tests.agent.harness import Cluster
 from tests.cli.ctl import ANSWER_SECONDS, environment
 from tests.manual.documents import BLOCK, MANUAL
 from tests.processes import write_discoctl
+from tests.soak import in_soak
 from tests.waiting import wait_until
 
 OWN_COMMANDS = """
@@ -21,12 +24,12 @@ judge_canary() { discoctl traffic list shop | grep -E "^shop +$new +passing +1 +
 """
 
 
-def deploy(tmp_path, socket, old, new, overrides=""):
+def deploy(tmp_path, socket, old, new, overrides="", *, service="shop"):
     """Run the guide's script, and return its exit code."""
     text = (MANUAL / "traffic.md").read_text(encoding="utf-8")
     (script,) = (it[2] for it in BLOCK.finditer(text) if it[1] == "sh")
     variables = environment(PATH=f"{tmp_path}/bin:{os.environ['PATH']}", DISCO_SOCKET=socket)
-    command = ["sh", "-c", f"{OWN_COMMANDS}{overrides}\n{script}", "deploy", old, new]
+    command = ["sh", "-c", f"{OWN_COMMANDS}{overrides}\n{script}", "deploy", service, old, new]
     return subprocess.run(command, env=variables, check=False).returncode
 
 
@@ -46,6 +49,8 @@ def test_two_deployments_with_a_host_down(tmp_path):
 
 WAIT_FAILS = 'discoctl() { [ "$1" != wait ] && command discoctl "$@"; }'
 OLD_CRASHES = 'judge_canary() { on a deregister "shop/$old"; }; stop_version() { :; }'
+BOTH_FAIL = 'judge_canary() { on a deregister "shop/$old"; false; }'
+INTERRUPTED = "judge_canary() { kill $$; }"
 
 
 @pytest.mark.parametrize(
@@ -54,6 +59,8 @@ OLD_CRASHES = 'judge_canary() { on a deregister "shop/$old"; }; stop_version() {
         pytest.param("bleu", "", 1, {"blue"}, [], id="unknown old colour"),
         pytest.param("blue", WAIT_FAILS, 1, {"blue"}, [["green"]], id="too few new instances"),
         pytest.param("blue", OLD_CRASHES, 0, {"green"}, [["blue"]], id="old colour crashes"),
+        pytest.param("blue", BOTH_FAIL, 4, {"green"}, [], id="the rollback is refused"),
+        pytest.param("blue", INTERRUPTED, 1, {"blue"}, [["green"]], id="interrupted"),
     ],
 )
 def test_a_disturbed_deployment(tmp_path, *, old, overrides, code, usable, paused):
@@ -67,4 +74,34 @@ def test_a_disturbed_deployment(tmp_path, *, old, overrides, code, usable, pause
         assert deploy(tmp_path, cluster["a"].socket, old, "green", overrides) == code
 
         assert {it.id for it in disco.list("shop")} == usable
-        assert [it["tags"] for it in disco.traffic()["rules"] if not it["weight"]] == paused
+        assert [it["tags"] for it in disco.traffic()["rules"]] == paused
+
+
+STEPS = ("start_version", "judge_canary", "stop_version")
+OTHER = {"blue": "green", "green": "blue"}
+
+
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize(("services", "runs"), [(1, 4), in_soak(100, 300)])
+def test_many_deployments_leave_one_rule_for_each_service(tmp_path, services, runs):
+    write_discoctl(tmp_path / "bin")
+    rng, own = random.Random(4), {"passing": 3, "warning": 1}
+    serving = {f"shop{it}": "blue" for it in range(services)}
+    with Cluster("a") as cluster, Disco(cluster["a"].socket, timeout=ANSWER_SECONDS) as disco:
+        for service, colour, port in product(serving, OTHER, (1, 2)):
+            name = f"{colour}{port}"
+            disco.register(service, id=name, port=port, tags=[colour], weights=own, static=True)
+
+        for service in islice(cycle(list(serving)), runs):
+            old, failing = serving[service], rng.choice((*STEPS, None, None, None))
+            steps = "".join(f"{it}() {{ {str(it != failing).lower()}; }}\n" for it in STEPS)
+
+            code = deploy(tmp_path, cluster["a"].socket, old, OTHER[old], steps, service=service)
+
+            assert code == (1 if failing else 0)
+            if failing in (None, "stop_version"):
+                serving[service] = OTHER[old]
+            rules = [(it["action"], it["tags"]) for it in disco.traffic(service)["rules"]]
+            assert rules == [("pause", [OTHER[serving[service]]])]
+            usable = [(it.tags, it.weights) for it in disco.list(service)]
+            assert usable == [((serving[service],), own)] * 2

@@ -36,8 +36,8 @@ _ROUTER_FILTER = message(5, string(1, "router"), typed(4, _ROUTER))  # http_filt
 _CLUSTER_SETTINGS = (
     integer(2, 3)  # The type is EDS. Round robin is the default policy.
     + message(3, message(1, message(3), integer(6, 2)))  # eds_cluster_config: by ADS, version 3
-    # circuit_breakers: connections, pending requests and requests, which are 1,024 by default
-    + message(10, message(1, *(wrapped(it, _UNLIMITED) for it in (2, 3, 4))))
+    # circuit_breakers: connections, pending requests, requests (1,024 by default) and retries (3)
+    + message(10, message(1, *(wrapped(it, _UNLIMITED) for it in (2, 3, 4, 5))))
     # typed_extension_protocol_options: use_downstream_protocol_config, with HTTP/1.1 and HTTP/2
     + message(
         36,

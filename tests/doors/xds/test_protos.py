@@ -66,7 +66,7 @@ def test_a_listener(parsed):
 
 def test_a_cluster(parsed):
     unlimited = dict.fromkeys(
-        ("max_connections", "max_pending_requests", "max_requests"), 2**31 - 1
+        ("max_connections", "max_pending_requests", "max_requests", "max_retries"), 2**31 - 1
     )
     assert parsed(CLUSTERS) == {
         "type": "EDS",
