@@ -4,8 +4,8 @@ import json
 import subprocess
 
 import pytest
-from discoagent.checks import Check
 
+from discoagent import Check
 from discoagent.doors.xds import messages
 from discoagent.doors.xds.catalog import meanings
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
