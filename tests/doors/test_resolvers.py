@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -109,6 +110,31 @@ def test_a_resolver_forwards(host: ProgramHost, resolver: str) -> None:
             found = next(it for it in host.disco.examine() if it.subject == "discoagent-dns")
             assert (found.state, found.advice) == ("ok", "")
         wait_until(lambda: looked_up(host, name) == set())
+
+
+def test_unbound_keeps_the_other_names_of_a_service_with_a_paused_tag(host: ProgramHost) -> None:
+    """A resolver may deny all names below one that does not exist."""
+    if shutil.which("unbound") is None:
+        pytest.skip("missing: unbound")
+
+    def status(name: str) -> tuple[str, str]:
+        argv = ["dig", "+tries=1", "@127.0.0.1", f"{name}.service.consul", "SRV"]
+        found = subprocess.run(host.lab.command(1, argv), capture_output=True, check=False)
+        head = re.search(r"status: (\w+).*ANSWER: (\d+)", found.stdout.decode(), re.DOTALL)
+        return (head[1], head[2]) if head else ("", "")
+
+    for service, tag, port in (("store", "trial", 1), ("store", "live", 2), ("cart", "trial", 3)):
+        host.disco.register(service, port=port, address="10.0.0.1", tags=[tag], ttl="1h")
+    with host.running(*command(host, "unbound")):
+        wait_until(lambda: status("_store._trial") == ("NOERROR", "1"))
+
+        host.disco.pause_traffic("store", tag="trial")
+
+        wait_until(lambda: status("_store._trial") == ("NXDOMAIN", "0"))
+        for name in ("store", "live.store", "_store._live", "_store._tcp", "_cart._trial"):
+            assert status(name) == ("NOERROR", "1"), name
+        host.disco.resume_traffic("store", tag="trial")
+        wait_until(lambda: status("_store._trial") == ("NOERROR", "1"))
 
 
 def register(host: ProgramHost, service: str, *addresses: str) -> None:

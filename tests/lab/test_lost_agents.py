@@ -107,3 +107,25 @@ def test_a_firewall_then_a_successor_then_a_power_cut(tmp_path):
             ("removed", "db/1@h3"),
             ("removed", "web/1@h4"),
         ]
+
+
+@pytest.mark.soak
+def test_a_kept_server_with_a_full_accept_queue_stays_until_its_host_loses_power():
+    with Cluster(2) as cluster, ExitStack() as stack:
+        lab, caller = cluster.lab, cluster[1]
+        cluster.start()
+        cluster.start_apps()
+        serve(cluster, 2, "db", stack).listen(0)
+        cluster.wait_until_listed({"db/1@h2"})
+        assert not watched(lambda: not caller.listing(), 3.0)  # only heartbeats prove an address
+        cluster[2].kill_agent()
+        until(lambda: caller.states()["h2"] == "down", "the verdict")
+        assert caller.listing() == {"db/1@h2"}
+
+        waiting = stack.enter_context(lab.socket(1, socket.AF_INET, socket.SOCK_STREAM))
+        waiting.connect((lab.ipv4(2), 5432))  # it fills the queue
+        assert not watched(lambda: not caller.listing(), 12.0)
+
+        lost_at = now()
+        cluster.lose_power(2)
+        caller.app.wait_for("removed", "db/1@h2", lost_at, SILENT_PORT + SLACK)

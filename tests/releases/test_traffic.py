@@ -5,6 +5,7 @@ from signal import SIGKILL, SIGTERM
 import pytest
 
 from discoagent.client import Disco
+from discoagent.core.traffic import RULES_MAX
 from tests.agent.harness import Raw
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
@@ -20,28 +21,47 @@ def shown(host):
 
 
 @pytest.mark.parametrize("end", [SIGTERM, SIGKILL], ids=str)
-def test_an_old_agent_is_named_and_a_rollback_finds_the_own_values(code_of, end):
+def test_rules_hold_in_a_mixed_cluster_and_over_a_rollback(code_of, end):
     with Site() as site:
         a, b, old = hosts = site.cluster(TODAY, TODAY, code_of(PREVIOUS))
         for host in hosts:
             host.ask("register", service="api", port=80, lifetime=["static"], weights=OWN)
-        wait_until(lambda: len(shown(a)) == len(hosts))
+        wait_until(lambda: all(len(shown(it)) == len(hosts) for it in hosts))
         disco = site.enter_context(Disco(a.socket, timeout=DEADLINE))
 
-        disco.pause_traffic("api", node="b")
+        def all_show(expected):
+            wait_until(lambda: all(shown(it) == expected for it in hosts))
+
+        old.ask("change-traffic", action="pause", service="api", node="b")
+        wait_until(lambda: disco.traffic()["rules"])
         change = disco.weight_traffic("api", 19)
 
-        assert change["applied"] == ["a", "b"]
-        assert change["missing"] == [{"node": "c", "why": "too-old"}]
-        ruled = {"a": ("passing", 19), "b": ("maint", 19), "c": ("passing", 5)}
-        wait_until(lambda: all(shown(it) == ruled for it in hosts))
+        assert (change["applied"], change["missing"]) == (["a", "b", "c"], [])
+        ruled = {"a": ("passing", 19), "b": ("maint", 19), "c": ("passing", 19)}
+        all_show(ruled)
 
-        b.stop(end)
-        b.start(code_of(PREVIOUS))
-        wait_until(lambda: all(shown(it)["b"] == ("passing", 5) for it in hosts))
-        assert disco.traffic()["missing"] == [{"node": it, "why": "too-old"} for it in "bc"]
+        for code in (code_of(PREVIOUS), TODAY, code_of(PREVIOUS)):
+            b.stop(end)
+            b.start(code)
+            b.wait_caught_up()
+            all_show(ruled)
 
-        b.stop(end)
-        b.start(TODAY)
-        wait_until(lambda: all(shown(it) == ruled for it in hosts))
+        disco.resume_traffic("api", node="b")
+        disco.weight_traffic("api", None)
+        all_show(dict.fromkeys("abc", ("passing", 5)))
+        assert {it.weights["warning"] for it in disco.list("api")} == {OWN["warning"]}
         assert old.dropped() == {}
+
+
+def test_the_previous_release_takes_more_pauses_than_its_limit(code_of):
+    with Site() as site:
+        a, old = site.cluster(TODAY, code_of(PREVIOUS))
+        old.ask("register", service="api", port=80, lifetime=["static"], weights=OWN)
+        wait_until(lambda: shown(a))
+        disco = site.enter_context(Disco(a.socket, timeout=DEADLINE))
+        for number in range(RULES_MAX):
+            disco.pause_traffic(f"gone{number}", node="a", in_advance=True)
+
+        assert disco.pause_traffic("api", force=True)["applied"] == ["b"]
+
+        assert shown(old) == {"b": ("maint", 5)}

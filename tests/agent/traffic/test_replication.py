@@ -273,6 +273,8 @@ def test_an_instance_of_a_lost_agent_is_not_kept_while_it_is_paused(
     assert site.instance("h2").id == "2"
     site.wait(0.0 if is_kept_before else 1.0)  # each agent has its own verdict
     assert site.instance("h2", on="h1").id == "2"
+    last = ServiceEvent.from_row(site["h1"].rows("history")[-1])
+    assert (last.kind, last.before.id, last.cause) == ("removed", "1", "traffic")
 
 
 def test_a_rule_does_not_hide_the_event_of_a_node_check_after_a_reboot(site, monkeypatch):
