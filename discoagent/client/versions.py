@@ -2,6 +2,7 @@
 
 import platform
 from typing import NamedTuple
+lazy import ssl  # it maps megabytes, and each command that waits loads this module
 
 import zmq
 
@@ -19,6 +20,7 @@ class Versions(NamedTuple):
     python: str
     zmq: str
     pyzmq: str
+    openssl: str
 
 
 def versions() -> Versions:
@@ -30,4 +32,5 @@ def versions() -> Versions:
         python=platform.python_version(),
         zmq=zmq.zmq_version(),
         pyzmq=zmq.pyzmq_version(),
+        openssl=ssl.OPENSSL_VERSION,
     )

@@ -1,5 +1,6 @@
 """The command line itself: options, help, errors and exit codes, with no agent anywhere."""
 
+import ssl
 import subprocess
 import sys
 import time
@@ -242,7 +243,17 @@ def test_version_needs_no_agent(no_agent: str, ask: Ask) -> None:
 
     assert found.code == 0
     assert found.json["agent"] is None
-    assert set(found.json) == {"version", "wire", "api", "python", "zmq", "pyzmq", "agent"}
+    assert set(found.json) == {
+        "version",
+        "wire",
+        "api",
+        "python",
+        "zmq",
+        "pyzmq",
+        "openssl",
+        "agent",
+    }
+    assert ssl.OPENSSL_VERSION in ask("version", "--socket", no_agent).out
     assert ask("--version").out.startswith("discoctl ")
 
 
