@@ -15,10 +15,10 @@ from tests.lab.fleet import SOCKET
 from tests.lab.installed import installed
 from tests.lab.packages import AS_A_SERVER, INSTALL, SET_UP, built, packaged_host
 from tests.lab.registering import CONFIG, LOSSES, RESTART, invocations, shell
-from tests.lab.test_service_package import COMPATIBILITY, KEY, UNITS, Peer
 from tests.lab.test_service_upgrade import UPGRADE
+from tests.lab.upgrading import KEY, UNITS, Peer
 from tests.lab.waiting import until
-from tests.manual.documents import README
+from tests.manual.documents import MANUAL, README
 from tests.package.building import build
 from tests.releases.known import PREVIOUS, checkout
 
@@ -45,7 +45,7 @@ def with_the_package(lab, tmp_path, tmp_path_factory):
     """Yield a host of the former release, and the commands that upgrade it and roll it back."""
     packages = built(tmp_path_factory)
     shutil.copytree(build(checkout(PREVIOUS, tmp_path)).parent, packages / str(PREVIOUS))
-    upgrade, _, rollback = blocks(COMPATIBILITY, "Upgrade")
+    upgrade, _, rollback = blocks(MANUAL / "compatibility.md", "Upgrade")
     rollback = rollback.replace("VERSION", PREVIOUS.version)
     with packaged_host(packages, lab) as host:
         host.do(f"{INSTALL}\n{SET_UP}", f"{CLONES}/{PREVIOUS}")

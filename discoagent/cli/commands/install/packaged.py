@@ -1,4 +1,4 @@
-"""The plan of `install-units` in the Debian package, which has its own units, users and man pages.
+"""The plan of `install-units` in the packages, which have their own units, users and man pages.
 
 An earlier installation by pip has left copies of these files in /etc and /usr/local. They would
 hide those of the package, so they are removed, and the links to that installation are redirected.
