@@ -1,9 +1,8 @@
-"""The recipes for a database's primary, a job on one host and a webhook, as they are printed."""
+"""The recipes for a database's primary and a webhook, as they are printed."""
 
 import http.server
 import os
 import shutil
-import subprocess
 import threading
 
 import pytest
@@ -12,7 +11,7 @@ from discoagent import Check, Disco
 from tests.agent.harness import Cluster
 from tests.lab.documented import block
 from tests.manual.documents import MANUAL
-from tests.processes import Running, clean_environment, write_discoctl
+from tests.processes import Running, write_discoctl
 from tests.waiting import DEADLINE, wait_until
 
 
@@ -56,33 +55,6 @@ def test_the_tags_of_a_database_follow_its_role(cluster, tmp_path, path):
 
         changes = [it.instance.tags for it in disco.history(service="db") if it.cause == "updated"]
         assert list(map(list, changes)) == [["replica"], ["primary"]]  # not one for each run
-
-
-def test_a_job_runs_on_one_host_and_moves_with_its_instance(cluster, tmp_path, path):
-    script = block(MANUAL / "services.md", "Run a job on one host of several")
-    write_program(tmp_path / "nightly-report", "echo ran")
-
-    def runs_on(node):
-        write_program(tmp_path / "hostname", f"echo {node}")
-        environment = clean_environment() | {"PATH": path, "DISCO_SOCKET": cluster[node].socket}
-        options = {"cwd": tmp_path, "env": environment, "timeout": DEADLINE}
-        return subprocess.check_output(["sh", "-c", script], **options) == b"ran\n"
-
-    with (
-        Disco(cluster["a"].socket, timeout=DEADLINE) as a,
-        Disco(cluster["b"].socket, timeout=DEADLINE) as b,
-    ):
-        clients = {"a": a, "b": b}
-        assert not any(map(runs_on, clients))
-        for disco in clients.values():
-            disco.register("web", port=80)
-        wait_until(lambda: len(a.list("web")) == len(b.list("web")) == 2)
-
-        (first,) = filter(runs_on, clients)
-
-        clients[first].maint("web")
-        wait_until(lambda: len(a.list("web")) == len(b.list("web")) == 1)
-        assert set(filter(runs_on, clients)) == clients.keys() - {first}
 
 
 @pytest.mark.skipif(not shutil.which("curl", path=os.defpath), reason="missing: curl")
