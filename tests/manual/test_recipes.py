@@ -3,11 +3,14 @@
 import http.server
 import os
 import shutil
+import socket
 import threading
+from contextlib import ExitStack
 
 import pytest
 
 from discoagent import Check, Disco
+from discoagent.endpoints import host_of
 from tests.agent.harness import Cluster
 from tests.lab.documented import block
 from tests.manual.documents import MANUAL
@@ -33,28 +36,38 @@ def write_program(file, text):
     file.chmod(0o755)
 
 
-def test_the_tags_of_a_database_follow_its_role(cluster, tmp_path, path):
-    answer = tmp_path / "answer"
-    answer.write_text("t")
-    write_program(tmp_path / "psql", f"cat '{answer}'")
-    write_program(
-        tmp_path / "db-role", block(MANUAL / "checks.md", "Find the primary of a database")
-    )
-    check = Check.exec(["env", f"PATH={path}", "db-role"], interval="100ms", timeout=DEADLINE)
-    with Disco(cluster["a"].socket, timeout=DEADLINE) as disco:
-        disco.register("db", port=5432, check=check)
+def test_the_primary_outlasts_its_agent_and_follows_a_failover(tmp_path):
+    script = block(MANUAL / "checks.md", "Find the primary of a database")
+    write_program(tmp_path / "db-is-primary", script)
+    write_program(tmp_path / "psql", 'cat "$ANSWER"')
+    with (
+        Cluster("a", "b", settings={"timing.restart_grace": "5s"}) as cluster,
+        ExitStack() as stack,
+    ):
+        for node, answer in {"a": "t", "b": "f"}.items():
+            (tmp_path / node).write_text(answer)
+            variables = f"PATH={tmp_path}:{os.defpath}", f"ANSWER={tmp_path / node}"
+            check = Check.exec(
+                ["env", *variables, "db-is-primary"], interval="1s", timeout=DEADLINE
+            )
+            address = host_of(cluster[node].bind)
+            port = stack.enter_context(socket.create_server((address, 0))).getsockname()[1]
+            with Disco(cluster[node].socket, timeout=DEADLINE) as disco:
+                disco.register("db-primary", port=port, check=check, static=True)
+        caller = stack.enter_context(Disco(cluster["a"].socket, timeout=DEADLINE))
 
-        def tags():
-            return [list(it.tags) for it in disco.list("db")]
+        def primaries():
+            return [it.node for it in caller.list("db-primary")]
 
-        assert wait_until(tags) == [["replica"]]
-        answer.write_text("f")
-        wait_until(lambda: tags() == [["primary"]])
-        answer.unlink()
-        wait_until(lambda: not tags())
+        assert wait_until(primaries) == ["b"]
+        beat = caller.why("b")["evidence"]["beat"]
+        wait_until(lambda: caller.why("b")["evidence"]["beat"] > beat)  # which proves its address
+        cluster["b"].stop()
+        wait_until(lambda: [it.state for it in caller.members() if it.node == "b"] == ["down"])
+        assert primaries() == ["b"]
 
-        changes = [it.instance.tags for it in disco.history(service="db") if it.cause == "updated"]
-        assert list(map(list, changes)) == [["replica"], ["primary"]]  # not one for each run
+        (tmp_path / "a").write_text("f")
+        wait_until(lambda: primaries() == ["a"])
 
 
 @pytest.mark.skipif(not shutil.which("curl", path=os.defpath), reason="missing: curl")
