@@ -17,12 +17,12 @@ from discoagent.system.unit_files import AGENT, HIDDEN
 
 LIBRARIES = ("discoagent", "click", "msgpack", "zmq", "aiohttp", "dns", "h2")
 MOVE = "install the package into /opt/discoagent, with a Python outside the home directories"
-PACKAGE_PREFIX = "/usr/lib/discoagent"  # the virtual environment of the Debian package
+PACKAGE_PREFIX = "/usr/lib/discoagent"  # the virtual environment of the .deb or .rpm
 SPECIAL = re.compile(r"""[\s"'`\\$%;&|<>()*?]""")  # in ExecStart=, or to the shell that it runs
 
 
 def is_packaged() -> bool:
-    """Return whether this program is that of the Debian package."""
+    """Return whether this program is that of the .deb or .rpm."""
     return sys.prefix == PACKAGE_PREFIX
 
 

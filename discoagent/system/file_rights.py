@@ -73,7 +73,7 @@ def tmpfiles_for(text: str, user: str | None) -> str:
 
 
 def tmpfiles_in_force() -> Path:
-    """Return the file of our rules: one in /etc hides that of the Debian package."""
+    """Return the file of our rules: one in /etc hides that of the .deb or .rpm."""
     return TMPFILES if os.path.lexists(TMPFILES) else PACKAGED_TMPFILES
 
 

@@ -6,7 +6,7 @@ import sys
 def module_command(module: str) -> list[str]:
     """Return the command that runs a module.
 
-    The programs of the Debian package ignore PYTHONPATH and the current directory, and their child
+    The programs of the .deb or .rpm ignore PYTHONPATH and the current directory, and their child
     processes must do so too.
     """
     return [sys.executable, *(["-I"] if sys.flags.isolated else []), "-m", module]
