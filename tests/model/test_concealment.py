@@ -24,6 +24,11 @@ LISTED = Check.exec(["ping", "..."])
         ("http:/health?token=secret#more", "http:/health?..."),
         ("https://a:secret@db/health#secret?more", "https://db/health#..."),
         ("http://db?secret", "http://db?..."),
+        ("https://hc/ping/0b7f3c1e-5a1d-4c57-9a53-2f1e0c9d7b11", "https://hc/ping/..."),
+        ("http:/hooks/T0K3Nx9f2/status?a=b", "http:/hooks/..."),
+        ("http:/health;jsessionid=1F2E3D", "http:/..."),
+        ("http:/abcdefghijklmnopqrstuvwxyz", "http:/..."),
+        ("http://u:12/SECRET@host/", "http://u:12/..."),
     ],
 )
 def test_a_secret_is_concealed(given, listed):
@@ -36,7 +41,10 @@ def test_a_secret_is_concealed(given, listed):
 
 
 @pytest.mark.parametrize(
-    "given", ["exec:/opt/prüf/check_db-1.sh", "http:/a/b...", "tcp:db:1", "grpc:/x?...", "ttl:1s"]
+    "given",
+    ["exec:/opt/prüf/check_db-1.sh", "http:/a/b...", "tcp:db:1", "grpc:/x?...", "ttl:1s"]
+    + [f"http:{it}" for it in ("/", "/health", "/v1/actuator/health", "/db1/health", "/-/ready")]
+    + [f"http:{it}" for it in ("/api/v1beta1/healthCheck/", "/_cluster/health", "//db.example")],
 )
 def test_any_other_check_is_listed_as_it_is(given):
     check = check_notation.parse(given)
@@ -88,3 +96,8 @@ def test_an_error_quotes_no_secret(table):
         check_rules.of_node(check_notation.from_table(table | {"id": "a"}).packed(), "check")
 
     assert "secret" not in caught.value.message
+
+
+def test_an_error_shows_the_options_but_no_secret_of_a_path():
+    assert "http:/health,fall=x" in check_rules.shown("http:/health,fall=x")
+    assert "T0K3N" not in check_rules.shown("http:/hooks/T0K3Nx9f2,fall=x")

@@ -59,7 +59,11 @@ http = "http://user:s3cret-host-file-password@{closed}/?key=s3cret-host-file-que
 initial = "passing"
 """
 CONSUL_FILE = {"name": "ported", "check": {"args": ["true", "s3cret-host-args"], "interval": "5s"}}
-INVALID_FILE = '[[service]]\nname = "wrong"\ncheck = [{ http = "htp://a/?s3cret-host-invalid" }]'
+INVALID_FILE = """
+[[service]]
+name = "wrong"
+check = [{ http = "htp://a/s3cret-host-invalid-path?s3cret-host-invalid" }]
+"""
 BROADCASTS = f"""
 import sys, time, discoagent
 with discoagent.Disco(sys.argv[1], timeout={DEADLINE}) as disco:
@@ -144,7 +148,9 @@ class Planted(ExitStack):
         web = {"id": "one", "address": "127.0.0.1", "port": 80, "tags": ["v1"], "static": True}
         disco.register("web", check=checks, **web).ttl("pass", "s3cret-host-note", check="ttl")
         posting = Check.http(url, method="POST", initial="passing", **private)
-        disco.register("posting", check=posting, static=True)
+        paths = f"{url}/ping/s3cret-host-path", "http://127.0.0.1:1/s3cret-host-slash@host/"
+        failing = [posting, *(Check.http(it, initial="passing") for it in paths)]
+        disco.register("posting", check=failing, static=True)
         disco.deregister(
             disco.register("gone", check=Check.exec(["true", "s3cret-host-gone"])).name
         )

@@ -236,3 +236,15 @@ def test_placeholders_make_no_entry_too_large_for_peers():
     largest = next(it for it in padded if len(it) <= BODY_BYTES_MAX)
 
     assert len(concealed_body(largest)) <= BODY_BYTES_MAX
+
+
+def test_the_whole_path_is_requested_but_not_listed(hosts):
+    check = Check.http("http://127.0.0.1:1/ping/s3cret-token")
+    agent = hosts.add("a")
+    agent.start()
+    agent.ask("register", service="web", lifetime=STATIC, checks=[check.packed()])
+    agent.stop()
+    agent.start()
+
+    assert running(agent) == [check]
+    assert "s3cret" not in repr([agent.rows("list"), agent.rows("history")])
