@@ -18,7 +18,7 @@ def test_changes_under_each_release_stay(code_of, ours, theirs):
         for name in ("kept", "gone"):
             host.ask("register", service=name, lifetime=["static"])
         host.stop(ours)
-        assert (host.state / "agent.db.lasting").exists() == (ours == SIGKILL)
+        assert (host.state / "agent.db.lasting").exists()
 
         assert host.start(code_of(PREVIOUS)).names() == {"kept/kept@a", "gone/gone@a"}
         host.ask("deregister", id="gone")
