@@ -106,6 +106,9 @@ def test_events_over_a_restart_of_the_agent() -> None:
         assert stream.next("added")[1]["instance"]["port"] == 1
         token, _ = stream.next("synced")
         assert token is not None
+        wider = Stream(host.door, f"/v1/watch?from={token}")
+        wider.next("reset")
+        wider.close()
 
         host.stop_agent()
         away = host.door.ask("/v1/instances?service=db")
