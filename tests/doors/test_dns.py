@@ -84,14 +84,15 @@ def test_a_resolver_that_hangs(host: tuple[Disco, DnsDoor]) -> None:
 
 
 def test_the_datacenter_is_that_of_the_http_door(host: tuple[Disco, DnsDoor], tmp_path) -> None:
-    """Other keys of [http] do not matter. Without it any name works, and the log says so once."""
+    """Other keys of [http] do not matter. Without it the name is `dc1`."""
     disco, door = host
     disco.register("last", port=1, address="none.test")
-    assert door.addresses("a.node.fra1") == door.addresses("a.node.dc2") == {"127.0.0.1"}
+    assert door.addresses("a.node.dc1") == {"127.0.0.1"}
+    assert door.ask("a.node.fra1").rcode() == dns.rcode.SERVFAIL
+    # A search list has added the domain again. After SERVFAIL, musl would try no further name.
+    assert door.ask("a.node.consul").rcode() == dns.rcode.NXDOMAIN
     wait_until(lambda: door.ask("last.service").answer)
     door.line("cannot resolve none.test, the address of an instance: it has no address")
-    (warning,) = [it for it in door.lines if "http.datacenter" in it]
-    assert "'fra1'" in warning
 
     config = tmp_path / "agent.toml"
     config.write_text('[http]\ndatacenter = "fra1"\nlisten = 5\nunknown = 1\n')

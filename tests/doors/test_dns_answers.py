@@ -306,7 +306,7 @@ def test_the_ends_of_a_name_exist(datacenter: str | None) -> None:
         services = (service, f"{tag}.{service}", f"_{service}._tcp", f"_{service}._t")
         names = [f"{it}.service" for it in services]
         names += [f"{own}.{service}.instance", f"{node}.node", "0a000001.addr", "ns"]
-        ends = ("", f".{datacenter or 'any'}", f".{datacenter or 'any'}.dc")
+        ends = ("", f".{datacenter or 'dc1'}", f".{datacenter or 'dc1'}.dc")
         for labels in (f"{name}{end}".split(".") for name in names for end in ends):
             for at in range(len(labels)):
                 assert zone.find(labels[at:]) is not None, (labels, at)

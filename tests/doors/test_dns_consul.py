@@ -103,7 +103,9 @@ def test_srv_without_the_label_service(datacenter):
         ("www.example.consul", "NXDOMAIN"),
     ],
 )
-def test_another_datacenter(name, code):
-    answer = asked(responder(zone_of(instance("web", "a", "10.0.0.1"), datacenter="dc1")), name)
+@pytest.mark.parametrize("datacenter", [None, "dc1"])
+def test_another_datacenter(name, code, datacenter):
+    zone = zone_of(instance("web", "a", "10.0.0.1"), datacenter=datacenter)
+    answer = asked(responder(zone), name)
 
     assert (dns.rcode.to_text(answer.rcode()), answer.answer) == (code, [])
