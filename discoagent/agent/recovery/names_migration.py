@@ -25,6 +25,7 @@ from zlib import crc32
 
 from discoagent.agent.recovery.merge_input import MergeInput, joined_tombstones
 from discoagent.agent.registry.instances import fitted
+from discoagent.agent.stored.deadlines import deadline_rows
 from discoagent.agent.stored.interim import ref_of
 from discoagent.agent.stored.maintained import UserKey, maintained_rows
 from discoagent.agent.stored.node_health import NodeCheck, StoredNode
@@ -110,6 +111,7 @@ def continued(own: Read, former: Read | None) -> Read:
     node = _node(states)
     rows = [mark, *([node_row(node)] if older.has_node or newer.has_node else [])]
     rows += [former.entries[TRAFFIC_KEY]] if TRAFFIC_KEY in former.entries else []
+    rows += deadline_rows((*own.entries.values(), *former.entries.values()))
     tombstones = joined_tombstones(older, newer)
     facts = older.versions.keys() | newer.versions.keys()
     versions = {fact: _latest(states, fact).version(fact) for fact in facts}
