@@ -103,7 +103,8 @@ class Clients:
         """Return a check. Its header and its query are stored, but not replicated."""
         choice = self._rng.choice
         if check_id == "ttl":
-            return {"kind": "ttl", "id": check_id, "interval_ms": choice((6_000, 60_000))}
+            ttl_ms = choice((6_000, 60_000, 61_000, 600_000))
+            return {"kind": "ttl", "id": check_id, "interval_ms": ttl_ms}
         header = [["Token", choice("xy")]]
         url = "http://127.0.0.1:1/"
         return {"kind": "http", "id": check_id, "target": f"{url}?a", "header": header, "rise": 2}
@@ -235,13 +236,26 @@ class Clients:
         present = {it["id"] for it in self._agent.ask("node-checks")["checks"]}
         draw = self._rng.random()
         if draw < 0.3:
-            self._ask("maint", **self._maintenance())
+            self._maint_of_node()
         elif check_id not in present or draw < 0.45:
             self._ask("add-node-check", check=self._check(check_id))
         elif check_id == "ttl" and draw < 0.9:
             self._ask("node-ttl", word=self._rng.choice(WORDS))
         else:
             self._ask("remove-node-check", check=check_id)
+
+    def _maint_of_node(self):
+        """It leaves that of each id alone, and its end also ends the drains."""
+
+        def maintained():
+            table = self._agent.incarnation.registry.local_state.maintained
+            return {name: it.mode for name, it in table.items()}
+
+        before, request = maintained(), self._maintenance()
+        self._ask("maint", **request)
+        assert maintained() == before
+        modes = {it.mode.state for it in self._own().values() if it.mode}
+        assert request["on"] or "draining" not in modes
 
 
 def _has_check(check_id):

@@ -5,8 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from discoagent.agent.registry import maintenance
-from discoagent.agent.stored import maintained
+from discoagent.agent.registry import maintained_ids, maintenance
 from discoagent.errors import InvalidRequest, NoInstance
 from tests.agent.local_world import ME, ROOT, STRANGER, World, a_process, end
 from tests.agent.registry.test_maintenance import drain, maint, of
@@ -124,7 +123,7 @@ async def test_it_ends_while_the_id_is_absent(for_ms, days, state):
         assert next_state(world) == state
 
 
-@pytest.mark.parametrize("name", ["one", "shop", "shop/one", "shop/one@a", None])
+@pytest.mark.parametrize("name", ["one", "shop", "shop/one", "shop/one@a"])
 async def test_maint_off_ends_it_for_an_absent_id(name):
     with closing(World()) as world:
         absent_lease(world)
@@ -225,11 +224,34 @@ async def test_it_goes_with_an_instance_that_another_user_takes_over():
         assert next_state(world, ROOT, replace=True) == "maint"
 
 
-async def test_a_full_table_drops_the_oldest_id_of_the_user_with_the_most(monkeypatch):
-    monkeypatch.setattr(maintained, "IDS_MAX", 3)
+async def test_a_user_with_too_many_ids_is_refused_and_loses_none(monkeypatch):
+    monkeypatch.setattr(maintained_ids, "IDS_MAX", 3, raising=False)
+    with closing(World()) as world:
+        for name in "ab":
+            absent_lease(world, STRANGER, id=name)
+        for name in "cd":
+            world.ask("register", STRANGER, service="shop", id=name, **LEASE)
+        maint(world, ROOT, id="c")
+
+        with pytest.raises(InvalidRequest, match="has 3 ids in maintenance"):
+            maint(world, ROOT, id="d")
+        assert maint(world, ROOT, id="c", reason="another")[0].state == "maint"
+        absent_lease(world)
+        assert absent(world) == ["a", "b", "one"]
+        maint(world, ROOT, id="a", on=False)
+        assert maint(world, ROOT, id="d")[0].state == "maint"
+
+
+async def test_the_end_of_the_nodes_maintenance_ends_drains_but_that_of_no_id():
     with closing(World()) as world:
         absent_lease(world)
-        for name in "abcd":
-            absent_lease(world, STRANGER, id=name)
+        for name in ("sick", "drained"):
+            world.ask("register", service="shop", id=name, **STATIC)
+        maint(world, id="sick")
+        drain(world, ROOT)
+        maint(world, ROOT)
 
-        assert absent(world) == ["c", "d", "one"]
+        after = maint(world, ROOT, on=False)
+
+        assert {it.id: it.state for it in after} == {"sick": "maint", "drained": "passing"}
+        assert next_state(world) == "maint"

@@ -83,7 +83,8 @@ def test_ending_one_maintenance_leaves_the_other():
         maint(world, on=False, node_only=True)
         assert states(world) == {"web": "maint", "db": "passing", "old": "draining"}
         maint(world)
-        assert {it.state for it in maint(world, on=False)} == {"passing"}
+        maint(world, on=False)
+        assert states(world) == {"web": "maint", "db": "passing", "old": "passing"}
         with pytest.raises(InvalidRequest, match="node_only"):
             maint(world, id="web", node_only=True)
 

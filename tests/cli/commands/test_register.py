@@ -13,6 +13,7 @@ import pytest
 from discoagent.api.rules import NAMES_MAX
 from discoagent.client import Disco, Spec
 from tests.agent.harness import start_agent
+from tests.agent.local_world import a_process
 from tests.cli.agents import Pair
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl
 from tests.waiting import wait_until
@@ -300,6 +301,29 @@ def test_maint(ask: Ask) -> None:
     assert ask("maint", "off", "web-1", "-o", "json").json["state"] == "passing"
     assert ask("maint", "off", "--reason", "x").code == 2
     assert ask("maint", "on", "nobody").code == 1
+
+
+def test_maint_off_names_the_ids_that_stay_out(ask: Ask) -> None:
+    ask("register", "db", "--static")
+    with a_process() as process:
+        ask("register", "job", "--id", "gone", "--pid", str(process.pid))
+        for name in ("db", "gone"):
+            assert ask("maint", "on", name).err == ""
+    wait_until(lambda: not ask("list", "job", "--all", "-o", "name").out)
+    ask("maint", "on")
+
+    assert "still in maintenance: db/db, job/gone (no instance now);" in ask("maint", "off").err
+    for name in ("db", "gone"):
+        ask("maint", "off", name)
+    assert ask("maint", "off").err == ""
+
+
+def test_maint_on_says_that_an_id_with_a_pid_does_not_last(ask: Ask) -> None:
+    with Disco(timeout=ANSWER_SECONDS) as disco, disco.register("worker"):
+        said = ask("maint", "on", "worker").err
+        ask("maint", "off", "worker")
+
+    assert "--id, or use `discoctl traffic pause worker`" in said
 
 
 def test_drain(pair: Pair, ask: Ask) -> None:
