@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.error import URLError
+from urllib.error import HTTPError, URLError
 from urllib.request import urlopen
 
 import pytest
@@ -139,6 +139,9 @@ def test_envoy_with_rest_eds(host: Host, tmp_path: Path) -> None:
         try:
             with urlopen(url, timeout=DEADLINE) as response:
                 return str(response.read().decode())
+        except HTTPError as error:
+            error.close()
+            return ""
         except URLError:
             return ""
 
