@@ -8,7 +8,7 @@ from collections import Counter
 
 import dns.message
 import pytest
-from dns.rcode import BADVERS, FORMERR, NOERROR, NOTIMP, NXDOMAIN, REFUSED
+from dns.rcode import BADVERS, FORMERR, NOERROR, NOTIMP, NXDOMAIN, REFUSED, SERVFAIL
 
 from tests.doors.dns_queries import generated, mutated
 from tests.releases.known import PREVIOUS
@@ -31,6 +31,8 @@ def without_serial(answer):
 def test_generated_and_mutated_packets(code_of, count):
     luck, codes = random.Random(count), Counter()
     with Site() as site:
+        # Without the name, the previous release answers for any datacenter.
+        (site.directory / "agent.toml").write_text('cluster = "test"\ndatacenter = "dc1"\n')
         host = site.host("a").start(TODAY)
         # A single instance, because the order of several is random.
         host.ask("register", service="web", port=80, tags=["v2"], lifetime=["static"])
@@ -49,5 +51,5 @@ def test_generated_and_mutated_packets(code_of, count):
             assert without_serial(now) == without_serial(before), packet
             codes[before.rcode()] += 1
 
-    assert codes.keys() == {NOERROR, FORMERR, NXDOMAIN, NOTIMP, REFUSED, BADVERS}
+    assert codes.keys() == {NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED, BADVERS}
     assert codes[NOERROR] > count / 10

@@ -18,7 +18,7 @@ def test_a_new_host_keeps_the_key_of_the_files(code_of):
         for action, key in (("use", installed), ("remove", KEY)):
             change = {"action": action, "key": key.fingerprint}
             wait_until(lambda: not a.ask("change-keys", **change)["lagging"])  # noqa: B023
-        for keys in ((installed, latest), (latest,)):
+        for keys in ((installed, latest), (latest, installed), (latest,)):
             (site.directory / "cluster.key").write_text("".join(it.to_text() for it in keys))
             for host in (a, b):
                 host.ask("reload")

@@ -22,7 +22,7 @@ def test_deadlines_and_plain_paths_over_an_upgrade_and_a_rollback(code_of):
     def instances():
         with Disco(host.socket, timeout=DEADLINE) as disco:
             found = disco.list(all=True)
-            return [[(it["id"], it["target"]) for it in each.checks] for each in found]
+            return [[(it["id"], it.get("target")) for it in each.checks] for each in found]
 
     with Site() as site:
         host = site.host("a").start(code_of(PREVIOUS))
