@@ -14,7 +14,9 @@ LOSSES = {
     "leave_on_stop": f"""
         echo 'leave_on_stop = true' > {CONFIG}/leave.toml; {RESTART}
         rm {CONFIG}/leave.toml; {RESTART}""",
-    "a damaged state": f"systemctl stop discoagent; seq 9999 > {STATE}/agent.db; {RESTART}",
+    "a damaged state": f"""
+        systemctl stop discoagent
+        for file in agent.db agent.db.lasting; do seq 9999 > {STATE}/$file; done; {RESTART}""",
     "a deleted state": f"systemctl stop discoagent; rm {STATE}/agent.db*; {RESTART}",
     "a new cluster": f"""echo 'cluster = "other"' > {CONFIG}/cluster.toml; {RESTART}""",
     "the former cluster": f"rm {CONFIG}/cluster.toml; {RESTART}",
