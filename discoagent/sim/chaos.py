@@ -12,6 +12,7 @@ from functools import partial
 
 from discoagent.core.effects import Effect, NodeState
 from discoagent.core.entry import CauseWord, Key, Kind
+from discoagent.core.guard import Demand
 from discoagent.core.messages import Delta
 from discoagent.core.traffic import Selector
 from discoagent.sim.host import Cluster, Host
@@ -19,6 +20,7 @@ from discoagent.sim.model import CheckFailed, Snapshot, members_of
 from discoagent.sim.profile import LARGE, Profile
 from discoagent.sim.timeline import Progress
 from discoagent.sim.traffic import RuledHost
+from discoagent.sim.turns import TurnHost
 from discoagent.sim.world import Restore, World
 
 SERVICES = ("web", "db", "api")
@@ -76,6 +78,7 @@ class Chaos:
             (world.profile.clones, self._clone),
             (world.profile.presence, self.change_presence),
             (world.profile.rules, self._change_rule),
+            (world.profile.turns, self._take_turns),
         )
 
     def run(self) -> None:
@@ -187,6 +190,23 @@ class Chaos:
         ends = rng.random() < 0.5
         if isinstance(host, RuledHost) and host.awake:
             host.change_rule(selector, ends=ends, for_ms=0 if ends else rng.choice((0, 0, 8_000)))
+
+    def _take_turns(self) -> None:
+        """Let some hosts attempt a turn or a guarded pause, or end the pauses."""
+        world, rng = self._world, self._rng
+        floors = dict.fromkeys(SERVICES, 1 + world.seed % 2)
+        at_once, what = rng.choice((1, 2, 5)), rng.random()
+        for name in rng.sample(world.names, rng.choice((1, 2, len(world.names)))):
+            host = world.hosts[name]
+            if not (isinstance(host, TurnHost) and host.awake and host.has_met_its_peers):
+                continue
+            if what < 0.6:
+                host.attempt(Demand(Selector(node=host.node), floors, at_once), rng.uniform(1, 4))
+            elif what < 0.8:
+                host.attempt(Demand(Selector(node=world.hosts[rng.choice(world.names)].node)))
+            else:
+                for rule in list(host.rules.in_force):
+                    host.change_rule(rule.selector, ends=True)
 
     def _outage(self, lasts: float | None) -> float:
         return self._rng.uniform(0.1, 1) * (lasts or self._world.profile.outage)

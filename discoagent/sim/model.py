@@ -72,6 +72,10 @@ class BodyReader:
         found = self._rules.selecting(instance.name, node, (instance.id,))
         return any(it.action is Action.PAUSE for it in found)
 
+    def tags(self, instance: Entry) -> tuple[str, ...]:
+        """Return the tags of an instance."""
+        return (instance.id,)
+
     def ports(self, _endpoint: str, instances: Iterable[Entry]) -> list[tuple[Entry, int]]:
         """Return the usable instances, each with its port."""
         return [(it, port_of(it)) for it in instances if self.is_usable(it)]

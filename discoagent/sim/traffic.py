@@ -171,6 +171,11 @@ class RuledHost(Host):
             self.receive(envelope)
 
     @property
+    def is_busy(self) -> bool:
+        """True if it will change the rules by itself."""
+        return self.rules.next_end_at < inf
+
+    @property
     def has_acknowledged(self) -> bool:
         """True if its member record shows its present rules."""
         record = self.replica.own.record if self.replica else None
@@ -183,6 +188,6 @@ def disagreement(running: list[Host]) -> str | None:
     if len({it.rules.feature for it in hosts}) > 1:
         return f"the rules differ: { {it.name: it.rules.feature for it in hosts} }"
     for host in hosts:
-        if not host.has_acknowledged or host.rules.next_end_at < inf:
-            return f"{host.name} has not acknowledged its rules, or one has not expired"
+        if not host.has_acknowledged or host.is_busy:
+            return f"{host.name} has not acknowledged its rules, or will change them"
     return None

@@ -24,6 +24,7 @@ from discoagent.sim.processor import Processor
 from discoagent.sim.profile import Profile
 from discoagent.sim.timeline import Progress
 from discoagent.sim.traffic import RuledHost
+from discoagent.sim.turns import TurnHost
 
 
 class Restore(Enum):
@@ -106,7 +107,7 @@ class World(Cluster):
 
     def _new_host(self, name: str, node: str) -> Host:
         kind = RuledHost if self.profile.rules else ChargedHost if self.profile.charged else Host
-        host = kind(self, name, node)
+        host = (TurnHost if self.profile.turns else kind)(self, name, node)
         host.verify = Checks(self, host).after
         return host
 
