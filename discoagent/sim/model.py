@@ -290,6 +290,7 @@ class Snapshot:
     forget_requests: dict[Key, None]
     former: FormerPeers
     exchange: RuleExchange | None = None  # in worlds with traffic rules
+    maintenance: tuple[float | None, frozenset[Key]] = (None, frozenset())  # in those with turns
 
 
 def settled_entry(record: MemberRecord) -> Entry:

@@ -32,6 +32,7 @@ from discoagent.agent.stored.node_health import NodeCheck, StoredNode
 from discoagent.agent.stored.rows import FormerEntry, carried_over, node_row, tombstone_row
 from discoagent.agent.stored.tombstones import deregistered, replaced, tombstones_of
 from discoagent.agent.stored.traffic import TRAFFIC_KEY
+from discoagent.agent.stored.turn import beside_other_maint
 from discoagent.core.chain import MEMBER_KEY
 from discoagent.core.digest import name_hash
 from discoagent.core.entry import Entry, Kind
@@ -194,6 +195,8 @@ def _node(states: tuple[_State, ...]) -> StoredNode:
             checks[name] = check._replace(held=state.result(check.held))
     node = StoredNode()
     node.set(_merged_maint({it: it.maint for it in states}, _NODE_MAINT), checks)
+    if last := next((it for it in states if it.turn), None):
+        node.set_turn(last.turn if last.maint == node.maint else beside_other_maint(last.turn))
     return node
 
 

@@ -266,7 +266,8 @@ def test_an_instance_of_a_lost_agent_is_not_kept_while_it_is_paused(
         site.wait_for_state("h2", "down")
         assert len(site["h1"].rows("list", services=["api"])) == 2
 
-    change = site.change("pause", node="h2", tags=["green"])
+    # Without `force`, the pause would wait for the verdict on the other instance's agent.
+    change = site.change("pause", node="h2", tags=["green"], force=not is_kept_before)
 
     assert (change["rule"]["instances"], change["down"]) == (1, ["h2"])
     assert change["applied"] == (["h1", "ops"] if is_kept_before else [])
