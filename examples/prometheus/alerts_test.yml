@@ -231,3 +231,23 @@ tests:
             exp_annotations:
               summary: The agent at a cannot write its state, so a restart would lose changes.
               runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#the-state-directory-cannot-be-written
+
+  - name: a host is not back from its turn
+    interval: 1m
+    input_series:
+      - series: discoagent_turn_age_seconds{job="discoagent-agents", instance="a", holder="h7"}
+        values: 3500+60x5
+      - series: discoagent_turn_age_seconds{job="discoagent-agents", instance="b", holder="h7"}
+        values: 3500+60x5
+      - series: discoagent_turn_age_seconds{job="discoagent-agents", instance="a", holder="h8"}
+        values: 0+60x9
+    alert_rule_test:
+      - { alertname: DiscoagentTurnStuck, eval_time: 1m }
+      - alertname: DiscoagentTurnStuck
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents, holder: h7, severity: warning }
+            exp_annotations:
+              summary: h7 is not back from its turn at maintenance, so other hosts wait.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#patch-and-reboot-a-host
+      - { alertname: DiscoagentTurnStuck, eval_time: 9m }

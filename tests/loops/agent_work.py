@@ -32,6 +32,7 @@ REQUESTS = [
     ("list", {"filter": 'service == "web" and port > 1'}),
     ("change-traffic", {"action": "weight", "service": "web", "weight": 2, "for_ms": 60_000}),
     ("traffic", {}),
+    ("take-turn", {"keep": {"web": 1_000}}),
     ("checks", {}),
     ("remove-check", {"id": "w1", "check": "own"}),
     ("maint", {"on": True, "for_ms": 60_000}),

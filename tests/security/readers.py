@@ -206,6 +206,7 @@ OPERATIONS = {
     "forget": [{"node": "a"}],
     "change-keys": [{"action": "use", "key": "0" * 16}],
     "traffic": [{}],
+    "take-turn": [{"keep": {"web": 1_000}}],
     "change-traffic": [{"action": "resume", "service": "web"}],
     "join": [{"addresses": ["127.0.0.1:1"]}],
 }

@@ -16,7 +16,7 @@ from discoagent.client.registration import succession
 from tests.agent import preloaded
 from tests.client.cuts import trials
 from tests.client.cuts.cases import all_cases
-from tests.client.cuts.changes import CHANGES, CHANGING_NOTHING
+from tests.client.cuts.changes import CHANGES, CHANGING_NOTHING, REPEATING
 from tests.client.cuts.exemptions import EXEMPTIONS
 from tests.house.project import PACKAGE
 from tests.soak import in_soak
@@ -109,7 +109,9 @@ def test_the_table_has_each_changing_method(module, prefix):
         if not name.startswith("_")
     }
 
-    assert methods - {f"Disco.{it}" for it in CHANGING_NOTHING} == {it.method for it in CHANGES}
+    assert methods - {f"Disco.{it}" for it in CHANGING_NOTHING | REPEATING} == {
+        it.method for it in CHANGES
+    }
 
 
 def test_cases_have_distinct_names_and_each_pattern_matches():
