@@ -36,7 +36,7 @@ from tests.package.building import build
 from tests.releases.known import PREVIOUS, checkout
 
 RUNBOOKS = MANUAL / "runbooks.md"
-DRAIN, REBOOT, UNDO, IS_BACK = blocks(RUNBOOKS, "Patch and reboot a host")
+REBOOT, IS_BACK = blocks(RUNBOOKS, "Patch and reboot a host")
 LAST_DRAIN, REMOVE, FORGET, RETURN = blocks(RUNBOOKS, "Retire a host")
 SET_ASIDE, START_ANEW = blocks(RUNBOOKS, "Move a host to another cluster")
 UPGRADE, IS_UPGRADED, DOWNGRADE = blocks(MANUAL / "compatibility.md", "Upgrade")
@@ -126,7 +126,6 @@ class Fleet:
 
     def shut_down(self, name):
         host = self.hosts[name]
-        host.do(DRAIN)
         host.sh(REBOOT)  # the shutdown may end the command
         host.wait_until_off()
         self.lab.link(number_of(name), up=False)
@@ -141,14 +140,12 @@ class Fleet:
     def take_back(self, name):
         host = self.hosts[name]
         host.finish_boot()
-        assert "draining since before the agent started: db/db-5432;" in doctor(host)
-        host.do(UNDO)
         assert (name, "db-5432", "pending") in instances(host)
         for each in self.hosts.values():
             assert (name, "db-5432", "passing") not in instances(each)
         host.do(f"touch {RECOVERED}")
         until(lambda: (name, "db-5432", "passing") in instances(host), "its database", 30)
-        host.do(IS_BACK.replace("NODE", name))
+        host.do(IS_BACK)
 
 
 def number_of(name):
