@@ -78,6 +78,7 @@ class Site:
         if not UWSGI.exists():
             pytest.skip("needs pyuwsgi from PyPI")
         usual = ["--master", "--enable-threads", "--die-on-term"]
+        usual += ["--binary-path", sys.executable]  # or a reload would leave the environment
         return [str(UWSGI), *usual, *flags, "--module", "tests.doors.uwsgi_app"]
 
     def granian(self, method, workers):
