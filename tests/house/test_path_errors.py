@@ -12,6 +12,7 @@ DECIDING = (
     *("store/", "config/", "durable.py", "system/output_files.py", "system/toml_files.py"),
     *(f"agent/{it}/" for it in ("broadcast", "keys", "recovery", "registry", "stored")),
     "cli/commands/render/",
+    *(f"cli/commands/install/{it}.py" for it in ("init", "steps", "units")),
 )
 EXCUSE = "# only for a message"
 

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from discoagent import paths
 from discoagent.cli.views import Column, TableView
 from discoagent.errors import DiscoError, Refused
 from discoagent.model.cluster_key import ClusterKey, write_new
@@ -42,9 +43,15 @@ def taken(planned: Iterable[InstallStep], *, dry_run: bool) -> list[InstallStep]
     return steps
 
 
+def is_present(path: Path) -> bool:
+    """Return whether a key or a configuration exists. Raises DiscoError if that is unknown."""
+    with _denied(), output_files.explained(path, "read"):
+        return paths.exists(path)
+
+
 def key_step(path: Path) -> InstallStep:
     """Plan to make a cluster key, unless the file exists."""
-    if path.exists():
+    if is_present(path):
         return unchanged(path)
     return InstallStep("create", str(path), partial(_make_key, path))
 
