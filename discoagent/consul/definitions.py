@@ -13,6 +13,7 @@ from discoagent.consul import addresses, names
 from discoagent.consul.fields import Fields, is_empty
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model.check import CRITICAL, WORDS, Check
+from discoagent.system.escapes import one_line, shortened
 
 LISTED_CHECKS_MAX = 4 * check_rules.CHECKS_MAX  # in one definition, where ids may repeat
 SERVICE_KEYS = frozenset(
@@ -35,7 +36,6 @@ INTERVAL, SHORTEST_INTERVAL, TIMEOUT, EXEC_TIMEOUT = 10.0, 1.0, 10.0, 30.0
 GRACE = 60.0  # the least `DeregisterCriticalServiceAfter`
 FRAMING = frozenset({"connection", "content-length", "transfer-encoding"})  # the agent sets them
 
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _CONTROL_IN_NOTES = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 
 
@@ -256,13 +256,3 @@ def _header(value: object) -> dict[str, Any]:
 
 def _within(seconds: float, least_ms: int, most_ms: int) -> float:
     return min(max(seconds, least_ms / 1000), most_ms / 1000)
-
-
-def one_line(text: str, bytes_max: int) -> str:
-    """Return a text with spaces for its control characters, `shortened`."""
-    return shortened(_CONTROL.sub(" ", text), bytes_max)
-
-
-def shortened(text: str, bytes_max: int) -> str:
-    """Return as much of a text as fits into so many bytes of UTF-8."""
-    return text.encode(errors="replace")[:bytes_max].decode(errors="ignore")
