@@ -121,6 +121,8 @@ class Attempt:
 
     def advance(self, now: float) -> Instruction:
         """Return the next instruction. Do not call it after `Done`."""
+        if self._replica.own.record is None:  # this node has left
+            return Done([Stalled(0.0)])
         self._longest_gap, self._now = max(self._longest_gap, now - self._now), now
         return next(self._steps)
 
