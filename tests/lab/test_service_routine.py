@@ -18,6 +18,7 @@ from tests.doors import tls_door
 from tests.house.project import ROOT
 from tests.lab import packages as package
 from tests.lab.documented import CLONES, block, blocks
+from tests.lab.installed import OWN_BOOT_ID
 from tests.lab.key_commands import (
     COPY,
     KEY,
@@ -57,10 +58,7 @@ ExecStart=sh -c 'until [ -e {RECOVERED} ]; do sleep 0.2; done; exec python3 -m h
 WantedBy=multi-user.target
 """
 FILES = {
-    # These hosts are containers, whose own boot id the sandbox would hide behind a new /proc.
-    f"{UNITS}/discoagent.service.d/boot.conf": (
-        "[Service]\nBindReadOnlyPaths=/proc/sys/kernel/random/boot_id\n"
-    ),
+    **OWN_BOOT_ID,
     f"{UNITS}/web.service": (ROOT / "examples/systemd/web.service").read_text(),
     f"{UNITS}/db.service": LATE_SERVER,
     f"{UNITS}/cache.service": SERVER.format(port=6379),
@@ -74,7 +72,6 @@ check = [{ tcp = true, interval = "15s" }]
 [[service]]
 name = "db"
 id = "spare"
-port = 5433
 """,
     "/srv/fullchain.pem": tls_door.block(tls_door.LOCALHOST, "CERTIFICATE"),
     "/srv/privkey.pem": tls_door.block(tls_door.LOCALHOST, "PRIVATE KEY"),
@@ -126,12 +123,14 @@ class Fleet:
 
     def shut_down(self, name):
         host = self.hosts[name]
-        host.sh(REBOOT)  # the shutdown may end the command
+        rebooting = host.sh(REBOOT)  # the shutdown may end the command
+        assert "this node is in maintenance" in rebooting.stdout + rebooting.stderr, rebooting
         host.wait_until_off()
         self.lab.link(number_of(name), up=False)
         other = next(it for it in self.hosts.values() if it is not host)
         until(lambda: re.search(rf"(?m)^{name} +left ", other.do("discoctl members")), "its leave")
         assert name not in {node for node, _, _ in instances(other)}
+        assert other.turns() == {name}
 
     def switch_on(self, name):
         self.lab.link(number_of(name), up=True)
@@ -293,6 +292,7 @@ def forget(name):
 def no_alert_is_left(fleet, seconds):
     """An alert that is still pending might fire later. The reboots did not go unnoticed."""
     prometheus = fleet.prometheus
+    until(lambda: not fleet.hosts["h1"].turns(), "the last turn to end")
     until(lambda: not prometheus.alerts("ALERTS") or prometheus.ever("firing"), "calm", seconds)
     assert prometheus.ever("firing") == set()
     assert ("DiscoagentAgentDown", door_of(3)) in prometheus.ever("pending")
