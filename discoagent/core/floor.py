@@ -26,6 +26,14 @@ class Shortfall(NamedTuple):
     left: int
 
 
+def instances_at(replica: Replica, service: str, node: str) -> Iterator[tuple[str, Entry]]:
+    """Yield (node, entry), unsorted. An empty text is any. The replica may change between two."""
+    if service:
+        return replica.instances(service, node or None)
+    parts = replica.parts(Kind.SERVICE, node or None)
+    return ((holder, it) for holder, entries in parts for it in entries)
+
+
 class FloorCheck:
     """The check for taking out the instances of one selector. `floors` are by service."""
 
@@ -43,12 +51,7 @@ class FloorCheck:
     def affected_services(self) -> Search[list[str]]:
         """Return the services that would lose a usable instance."""
         selector, affected = self._selector, set[str]()
-        if selector.service:
-            candidates = self._replica.instances(selector.service, selector.node or None)
-        else:
-            parts = self._replica.parts(Kind.SERVICE, selector.node)
-            candidates = ((node, it) for node, entries in parts for it in entries)
-        for node, entry in candidates:
+        for node, entry in instances_at(self._replica, selector.service, selector.node):
             yield from self._step()
             is_new = entry.name not in affected and self._is_selected(node, entry)
             if is_new and self._is_usable(node, entry):
