@@ -11,6 +11,7 @@ from discoagent.agent.keys import storage
 from discoagent.agent.keys.keyring import Keyring
 from discoagent.config.config import Config
 from discoagent.core.messages import KeyRing
+from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey
 from tests.agent.keys.test_key_choice import K0, K1, K2, Hosts
 from tests.soak import in_soak
@@ -90,6 +91,18 @@ def test_the_ring_returns_after_a_wrong_file(host, change, correct, file):
     host.keyring.retry_storage()
     correct(host, *file)
 
+    assert host.keys == (K1,)
+
+
+@both_ways
+@pytest.mark.parametrize("correct", [Host.restart, Host.reload])
+def test_a_removed_key_stays_removed_after_the_ring_of_another_cluster(host, change, correct):
+    change(host, OTHER)
+    host.rotate(K2)
+
+    with pytest.raises(Refused, match="all its keys were removed"):
+        correct(host, K0)
+    correct(host, K0, K1)
     assert host.keys == (K1,)
 
 
