@@ -46,6 +46,7 @@ from tests.benchmarks import (
     steering,
     tls,
     traffic,
+    turns,
     unread_streams,
     wan_port,
     wave,
@@ -184,6 +185,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     ),
     "tls": (partial(tls.main, connections=3), ["a renewal", "silent before", "silent after"]),
     "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),
+    "turns": (
+        partial(turns.main, peers=3, instances=40, hosts=4, seconds=0.2),
+        ["among 3 peers", "4 services", "10 services", "flags for each turn"],
+    ),
     "unread_streams": (
         partial(unread_streams.main, streams=1, messages=2, shapes=("escaped text",)),
         ["a stream, escaped text", "TLS"],

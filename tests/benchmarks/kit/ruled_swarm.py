@@ -1,11 +1,11 @@
-"""A swarm whose peers acknowledge each change of the traffic rules."""
+"""A swarm whose peers acknowledge each change of the traffic rules, and tell their clocks."""
 
 import sys
 from dataclasses import replace
 
 from discoagent.core.chain import Chain
 from discoagent.core.membership import member_entry
-from discoagent.core.messages import DeltaMessage
+from discoagent.core.messages import DeltaMessage, Seen, SeenReply
 from discoagent.core.traffic import NO_RULES, RuleMap, TrafficRules
 from discoagent.wire.codec import decode, encode
 from tests.benchmarks.kit.peer import REGISTERED, Peer
@@ -44,6 +44,9 @@ class RuledSwarm(Swarm):
         if isinstance(message, TrafficRules):
             self._rules.merge(message, 0.0)
             peer.acknowledge(self._rules.feature)
+        elif isinstance(message, Seen) and peer.replica in dict(message.goals):
+            answer = SeenReply(message.number, ((peer.replica, peer.clock),))
+            connection.send(encode(answer, peer.replica))
         else:
             super()._question(peer, connection, frame)
 
