@@ -73,10 +73,11 @@ def test_shares_follow_the_weight_of_the_present_state(weights, state, percent):
         assert_share(firsts[it.port], 5000, percent[it.port] / 100)
 
 
-def test_the_state_comes_before_the_weight():
-    found = [*instances(65535), WEB]
+def test_the_state_comes_before_a_weight_that_does_not_outweigh_it():
+    found = [*instances(1, 1, 1), WEB]
 
     assert choose(found) is in_order(shuffled(found), (), ())[0] is WEB
+    assert len(choice.best([*instances(2), WEB])) == 2
 
 
 @pytest.mark.parametrize(

@@ -32,6 +32,7 @@ disco.datacenters()
 disco.deregister("db")
 disco.drain("db")
 disco.drain_plan()
+disco.end_turn("a")
 disco.examine()
 disco.forget("unknown")
 disco.get("db")
@@ -72,6 +73,7 @@ disco.untrack("room", REF)
 disco.update("db", tag="v2")
 disco.wait("api")
 disco.wait_seen()
+disco.wait_turn(keep={"unknown": 1})
 disco.weight_traffic("other", 2, in_advance=True)
 first(disco.watch("db"))
 first(disco.watch_keys("room"))
@@ -87,7 +89,8 @@ bob.close()
 bob.renew()
 bob.update({"away": True})
 """.strip().splitlines()
-REFUSED = ("disco.change_keys", "disco.forget", "disco.join")  # by a single agent without a key
+# By a single agent without a key, a turn, or that service.
+REFUSED = ("disco.change_keys", "disco.end_turn", "disco.forget", "disco.join", "disco.wait_turn")
 
 
 def test_the_table_has_each_public_call():

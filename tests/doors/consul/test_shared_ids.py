@@ -90,9 +90,8 @@ def test_no_user_takes_over_an_id():
             assert put(port, 0, "check/warn/beat") == put(port, STRANGER, "check/pass/beat") == 200
             assert [disco.get(f"{it}/db1").state for it in ("db", "mine")] == ["warning", "passing"]
             maintenance = "service/maintenance/db1?enable=true"
-            assert put(port, 0, maintenance) == 403  # the agent lets no door's user do that to db
-            with HttpDoor(agent.socket) as of_root:
-                assert put(of_root.port, 0, maintenance) == 200
+            assert put(port, BYSTANDER, maintenance) == 403
+            assert put(port, 0, maintenance) == 200
             assert [disco.get(f"{it}/db1").state for it in ("db", "mine")] == ["maint", "passing"]
 
             assert put(port, 0, "check/register", {"Name": "done", "TTL": "1h"}) == 200
