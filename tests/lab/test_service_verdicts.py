@@ -231,10 +231,11 @@ def test_a_local_user_can_neither_change_services_of_others_nor_operate(host, us
     before = host.do("discoctl list --all -o json; discoctl keys status")
     commands = [
         *("deregister one", "update one --tag x", "register mine --id one --static --replace"),
-        *("ttl fail one", "maint on one", "drain one", "deregister web"),
+        *("ttl fail one", "drain one", "deregister web"),
         *("reload", "leave", "forget other", "join 127.0.0.1:1", "log-level debug", "monitor"),
         *("keys status", "keys use abcd", "keys remove abcd"),
-        *(["maint on"] if user == "eve" else []),  # the door does that for root
+        *(["maint on", "maint on one"] if user == "eve" else []),  # the door does these for root
+        "maint on --wait-turn --timeout 5s",
     ]
 
     codes = {it: host.sh(f"runuser -u {user} -- discoctl {it}").returncode for it in commands}
