@@ -150,7 +150,7 @@ def test_from_pip_to_the_package(packages, tmp_path):
 
 
 def test_from_pip_to_pip_with_another_python(tmp_path):
-    upgrade = block(COMPATIBILITY, "Upgrade with pip").replace("[http]", "[http,dns,xds,render]")
+    upgrade = block(COMPATIBILITY, "Upgrade with pip").replace("[http,", "[http,xds,")
     (replace,) = re.findall(
         r"`(mv /opt/discoagent .*?)`", COMPATIBILITY.read_text(encoding="utf-8")
     )
