@@ -44,7 +44,7 @@ QUERIES = (
     *("instances?service=web&tag=v2&all=true", "instances/web/one", "resolve/web?key=a"),
     *("services", "members", "datacenters", "status", "history", "history?service=web", "why/a"),
     *("why/web/one", "presence", "presence?topic=room", "sd/prometheus", "watch", "listen?topic=t"),
-    "presence?topic=room&key=alice",
+    *("presence?topic=room&key=alice", "traffic"),
 )
 REQUESTS = [
     (200, "PUT", WEB, REGISTRATION),

@@ -41,6 +41,7 @@ SOCKET = "/v1/socket/websocket"
 GETS = {
     **dict.fromkeys(("/", "/ui", "/ui/", "/metrics", "/metrics/cluster"), ()),
     **dict.fromkeys(("/v1/status", "/v1/members", "/v1/services", "/v1/datacenters"), ()),
+    "/v1/traffic": (),
     "/v1/instances": ("all",),
     "/v1/instances/{service}/{id}": (),
     "/v1/resolve/{service}": (),

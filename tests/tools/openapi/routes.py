@@ -144,6 +144,7 @@ ROUTES = (
     Route("GET /v1/members", "listMembers", "List the nodes", _many("member")),
     Route("GET /v1/datacenters", "listDatacenters", "List the datacenters", _many("datacenter")),
     Route("GET /v1/status", "getStatus", "Get the agent's status", _ok(ref("status"))),
+    Route("GET /v1/traffic", "listTraffic", "List the traffic rules", _ok(ref("traffic"))),
     Route(
         "GET /v1/history",
         "history",
