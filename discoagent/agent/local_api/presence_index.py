@@ -7,11 +7,11 @@ in the own datacenter of a ready agent: otherwise entries arrive without events.
 from collections.abc import Iterable, Iterator
 
 from discoagent.agent.driver import Driver
-from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.rows import RowFormat
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Entry, Kind
 from discoagent.core.index import PART_ENTRIES
+from discoagent.model.instance import body_of
 from discoagent.model.presence import packed_key
 from discoagent.model.rows import Row
 

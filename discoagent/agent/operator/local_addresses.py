@@ -5,9 +5,8 @@ from collections.abc import Iterable
 
 from discoagent import endpoints
 from discoagent.agent.findings import Finding, State, first_names
-from discoagent.agent.local_api.queries import body_of
 from discoagent.core.entry import Entry, Kind
-from discoagent.model.instance import Body
+from discoagent.model.instance import Body, body_of
 
 ENTRIES_PER_TURN = 500
 ADVICE = "unless they are meant for this host alone, register them without an address"

@@ -2,10 +2,10 @@
 
 import msgpack
 
-from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.stored.interim import ref_of
 from discoagent.core.entry import Entry, Kind
+from discoagent.model.instance import body_of
 
 Ref = tuple[int, int]
 

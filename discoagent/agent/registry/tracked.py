@@ -9,7 +9,6 @@ import os
 
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RetrackCall, TrackCall, UntrackCall
-from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp
 from discoagent.agent.registry.meta_refs import MetaRefs
 from discoagent.agent.stored.interim import ref_of
@@ -17,7 +16,7 @@ from discoagent.agent.stored.tombstones import untracked
 from discoagent.api.rules import MetaName
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
 from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused, shorten
-from discoagent.model.instance import unpack_owner
+from discoagent.model.instance import body_of, unpack_owner
 from discoagent.model.presence import MetaBody, meta_id
 from discoagent.model.rows import Row
 

@@ -2,11 +2,16 @@
 
 from collections.abc import Iterable, Iterator
 
-from discoagent.agent.local_api.queries import body_of
 from discoagent.core.entry import Entry
 from discoagent.core.traffic import Action, RuleMap
 from discoagent.endpoints import host_of, is_literal
-from discoagent.model.instance import USABLE_STATES, packed_contact, packed_state, packed_tags
+from discoagent.model.instance import (
+    USABLE_STATES,
+    body_of,
+    packed_contact,
+    packed_state,
+    packed_tags,
+)
 
 
 class BodyReader:

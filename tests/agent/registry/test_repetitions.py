@@ -4,9 +4,8 @@ import asyncio
 
 import pytest
 
-from discoagent.agent.local_api.queries import body_of
 from discoagent.model.check import Check
-from discoagent.model.instance import Body
+from discoagent.model.instance import Body, body_of
 from tests.agent.local_world import World, in_world
 from tests.loop_time import VirtualLoop
 
