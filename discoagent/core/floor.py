@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import NamedTuple
 
 from discoagent.core.entry import Entry, Kind
-from discoagent.core.keeper import InstanceReader
+from discoagent.core.kept_instances import InstanceReader
 from discoagent.core.replica import Replica
 from discoagent.core.traffic import Selector
 

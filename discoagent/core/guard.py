@@ -15,7 +15,7 @@ from typing import NamedTuple
 from discoagent.core.effects import Effect, NodeState, SeenBy
 from discoagent.core.entry import DECIDING, MemberRecord, ReplicaId
 from discoagent.core.floor import FloorCheck, Search, Shortfall
-from discoagent.core.keeper import InstanceReader
+from discoagent.core.kept_instances import InstanceReader
 from discoagent.core.limits import NUMBER_MAX
 from discoagent.core.peer import PRESENT
 from discoagent.core.replica import Replica

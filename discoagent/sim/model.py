@@ -13,7 +13,7 @@ from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Cause, Entry, Key, Kind, MemberRecord, ReplicaId
 from discoagent.core.former_peers import FormerPeers
-from discoagent.core.keeper import Keeper
+from discoagent.core.kept_instances import KeptInstances
 from discoagent.core.membership import Membership, member_entry
 from discoagent.core.peer import Peer
 from discoagent.core.replica import Replica
@@ -303,9 +303,9 @@ def members_of(replica: Replica) -> Membership:
     return replica._members  # noqa: SLF001
 
 
-def keeper_of(replica: Replica) -> Keeper:
-    """Return the keeper of a replica."""
-    return replica._detector.keeper  # noqa: SLF001
+def kept_instances_of(replica: Replica) -> KeptInstances:
+    """Return the instances that a replica keeps for lost peers."""
+    return replica._detector.kept_instances  # noqa: SLF001
 
 
 def clock_of(replica: Replica) -> float:

@@ -5,7 +5,7 @@ import random
 from collections.abc import Awaitable, Callable
 
 from discoagent.agent.context import Context
-from discoagent.agent.registry.node_state import TURN, NodeState
+from discoagent.agent.registry.node_changes import TURN, NodeChanges
 from discoagent.agent.traffic.body_reader import BodyReader
 from discoagent.core import guard
 from discoagent.core.effects import SeenBy
@@ -19,7 +19,7 @@ STAGGER_SECONDS_MIN = 0.02
 class Guard:
     """Makes a change that takes instances out, if enough others remain."""
 
-    def __init__(self, context: Context, rules: RuleMap, node: NodeState) -> None:
+    def __init__(self, context: Context, rules: RuleMap, node: NodeChanges) -> None:
         self._driver, self._loop = context.driver, context.loop
         self._rules, self._node = rules, node
         self._lock = asyncio.Lock()

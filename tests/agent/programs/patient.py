@@ -5,7 +5,7 @@ from discoagent.agent.command import main
 from discoagent.agent.events import event_stream
 from discoagent.agent.keys import storage
 from discoagent.agent.remote import views
-from discoagent.agent.stored import persistence, syncs
+from discoagent.agent.stored import fsyncs, persistence
 from discoagent.core import local_health
 from discoagent.datacenters import gateway, view
 from discoagent.system import accounts
@@ -14,7 +14,7 @@ from tests.waiting import DEADLINE
 
 if __name__ == "__main__":
     wait_for_slow_disks()
-    persistence.PATIENCE = syncs.PATIENCE = event_stream.STORE_SECONDS = DEADLINE
+    persistence.PATIENCE = fsyncs.PATIENCE = event_stream.STORE_SECONDS = DEADLINE
     storage.STALL_SECONDS = pause_file.STALL_SECONDS = DEADLINE
     accounts.WAIT_SECONDS = accounts.STALE_AFTER = accounts.SLOW_SECONDS = DEADLINE
     local_health.OVERLOAD_DELAY = DEADLINE

@@ -6,7 +6,7 @@ from discoagent.core.entry import Kind
 from discoagent.model.check import of
 from discoagent.model.instance import HEALTHY
 
-# These cause no sync: see `sync_rules.py`.
+# These cause no sync: see `fsync_rules.py`.
 UNSYNCED = ("leases", "reports_due", "deregistrations_due", "last_results")
 
 

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from discoagent.agent.registry import maintained_ids, maintenance
+from discoagent.agent.registry import id_maintenance, maintenance
 from discoagent.errors import InvalidRequest, NoInstance
 from tests.agent.local_world import ME, ROOT, STRANGER, World, a_process, end
 from tests.agent.registry.test_maintenance import drain, maint, of
@@ -225,7 +225,7 @@ async def test_it_goes_with_an_instance_that_another_user_takes_over():
 
 
 async def test_a_user_with_too_many_ids_is_refused_and_loses_none(monkeypatch):
-    monkeypatch.setattr(maintained_ids, "IDS_MAX", 3, raising=False)
+    monkeypatch.setattr(id_maintenance, "IDS_MAX", 3, raising=False)
     with closing(World()) as world:
         for name in "ab":
             absent_lease(world, STRANGER, id=name)

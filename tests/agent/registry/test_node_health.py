@@ -10,7 +10,7 @@ import pytest
 
 from discoagent.agent.local_api.operations import parse_call
 from discoagent.agent.local_api.replies import Caller
-from discoagent.agent.registry import node_state
+from discoagent.agent.registry import node_changes
 from discoagent.client import Disco
 from discoagent.config.policy import Policy
 from discoagent.core.entry import Kind
@@ -192,7 +192,7 @@ def test_the_largest_instance_still_fits():
 
 def test_instances_are_changed_in_many_turns(monkeypatch):
     """The answer waits for the last of them, also if another change comes between."""
-    monkeypatch.setattr(node_state, "TURN", 0.0)
+    monkeypatch.setattr(node_changes, "TURN", 0.0)
 
     async def story(world):
         for number in range(20):

@@ -4,8 +4,8 @@ import pytest
 
 from discoagent.agent.host import credentials
 from discoagent.agent.peers import peers
-from discoagent.agent.registry import node_state
-from discoagent.agent.registry.node_state import NodeState
+from discoagent.agent.registry import node_changes
+from discoagent.agent.registry.node_changes import NodeChanges
 from discoagent.core import traffic
 from discoagent.core.effects import DialOutcome
 from discoagent.core.rule_exchange import RuleExchange
@@ -48,10 +48,10 @@ def test_a_start_completes_an_interrupted_change_also_for_a_watch_that_resumes(s
     site["h2"].start()
     site.wait(10.0)
     token = ServiceEvent.from_row(site["h2"].watch()[-1]).token
-    take_turn = NodeState._take_turn
+    take_turn = NodeChanges._take_turn
     with monkeypatch.context() as patch:  # only the first turn runs
-        patch.setattr(node_state, "TURN", 0.0)
-        patch.setattr(NodeState, "_take_turn", lambda it: it._turn or take_turn(it))
+        patch.setattr(node_changes, "TURN", 0.0)
+        patch.setattr(NodeChanges, "_take_turn", lambda it: it._turn or take_turn(it))
         missing = site.change("pause", node="h2", wait_ms=1_000)["missing"]
         assert missing == [{"node": "h2", "why": "silent"}]
         assert site["h2"].rows("list", node="h2", usable=True)

@@ -1,4 +1,4 @@
-"""Requests the syncs of `sync_rules.py`, and delays the answers that wait for them."""
+"""Requests the syncs of `fsync_rules.py`, and delays the answers that wait for them."""
 
 import asyncio
 from collections import deque
@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import Any
 
+from discoagent.agent.stored.fsync_rules import EXEMPT_CAUSES, Need, need_by_lifetime
 from discoagent.agent.stored.rows import TOMBSTONE
-from discoagent.agent.stored.sync_rules import EXEMPT_CAUSES, Need, need_by_lifetime
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import CauseWord, Key, Kind
 from discoagent.store.rows import Row
@@ -22,7 +22,7 @@ _PRESENCE, _MEMBER = Kind.PRESENCE, Kind.MEMBER  # quicker than the enums' attri
 _NONE, _NOW = Need.NONE, Need.NOW
 
 
-class Syncs:
+class Fsyncs:
     """The syncs of one incarnation.
 
     Only a few changes that need no sync are remembered. So they cost no memory, and delay no
@@ -38,13 +38,13 @@ class Syncs:
         *,
         write_ahead: Callable[[], object],
         all_rows: Callable[[], Iterable[Row]],
-        when_durable: Callable[[Callable[[], None]], None],
+        when_written: Callable[[Callable[[], None]], None],
         on_slow: Callable[[float], None],
     ) -> None:
         """The first three are those of `Persistence`. `on_slow` gets the seconds of a vain wait."""
         self._store, self._loop = store, loop
         self._write_ahead, self._all_rows = write_ahead, all_rows
-        self._when_durable, self._on_slow = when_durable, on_slow
+        self._when_written, self._on_slow = when_written, on_slow
         self.awaited_changes = 0  # so far; an answer waits if its request has raised this
         self._need = Need.NONE  # of the changes that `keep` gets next
         self._static_metas: set[Key] = set()  # among those changes
@@ -175,7 +175,7 @@ class Syncs:
         """Call `answer` once the awaited changes so far survive a power loss."""
         self._write_ahead()
         if self._store.is_synced(self._awaited) or not self._store.is_synced(self._overdue):
-            self._when_durable(answer)
+            self._when_written(answer)
         else:
             timer = self._loop.call_later(PATIENCE, self._give_up)
             self._waiting.append((self._awaited, answer, timer))
@@ -183,7 +183,7 @@ class Syncs:
     def _answer_first(self) -> None:
         _, answer, timer = self._waiting.popleft()
         timer.cancel()
-        self._when_durable(answer)  # the sync may have failed
+        self._when_written(answer)  # the sync may have failed
 
     def _give_up(self) -> None:
         self._overdue = self._waiting[-1][0]

@@ -87,7 +87,7 @@ class _Host:
         return self.served_at != NEVER and self.ports[port].accepts is not False
 
 
-class Keeper:
+class KeptInstances:
     """Decides which ports of lost peers are tried when, and which instances stay."""
 
     def __init__(self, members: Membership) -> None:

@@ -18,7 +18,7 @@ from discoagent.model.instance import HEALTHY, Mode, body_of
 TURN = 0.005  # seconds for the changes of a whole node before other work gets a turn
 
 
-class NodeState:
+class NodeChanges:
     """Changes the maintenance and the checks of this node."""
 
     def __init__(

@@ -4,9 +4,9 @@ from functools import partial
 
 import pytest
 
-from discoagent.core import keeper
+from discoagent.core import kept_instances
 from discoagent.core.failure_detector import FailureDetector
-from discoagent.core.keeper import Keeper, _Host
+from discoagent.core.kept_instances import KeptInstances, _Host
 from discoagent.core.node import Node
 from discoagent.core.replica import Replica
 from tests.sim import test_kept as stories
@@ -27,46 +27,46 @@ def with_patch(story):
 
 @mutants.caught_by(partial(stories.test_a_successor_replaces_all_kept_instances, "c"))
 def successors_are_ignored(patch):
-    patch.setattr(Keeper, "_living", lambda *_: iter(()))
+    patch.setattr(KeptInstances, "_living", lambda *_: iter(()))
 
 
 @mutants.caught_by(stories.test_the_agents_of_all_servers_end_within_seconds)
 def a_silent_node_is_a_successor(patch):
-    rewrite(patch, Keeper, "_is_current", "is NodeState.ALIVE", "in PRESENT")
+    rewrite(patch, KeptInstances, "_is_current", "is NodeState.ALIVE", "in PRESENT")
 
 
 @mutants.caught_by(stories.test_a_paused_host_that_is_repaired_first_is_no_successor)
 def a_paused_instance_is_a_successor(patch):
-    rewrite(patch, Keeper, "_living", " if not reader.is_paused(node.name, it)", "")
+    rewrite(patch, KeptInstances, "_living", " if not reader.is_paused(node.name, it)", "")
 
 
 @mutants.caught_by(
     stories.test_the_first_repaired_host_is_no_successor_before_its_changes_have_arrived
 )
 def a_node_counts_as_soon_as_it_returns(patch):
-    rewrite(patch, Keeper, "_is_current", "has_returned and ", "False and ")
+    rewrite(patch, KeptInstances, "_is_current", "has_returned and ", "False and ")
 
 
 @mutants.caught_by(stories.test_a_successor_counts_although_its_latest_changes_are_missing)
 def each_node_with_missing_changes_is_doubted(patch):
-    rewrite(patch, Keeper, "_is_current", "has_returned and ", "")
+    rewrite(patch, KeptInstances, "_is_current", "has_returned and ", "")
 
 
 @mutants.caught_by(partial(stories.test_a_pause_is_the_cause_of_the_removal, "crash", 1))
 def a_paused_instance_is_kept(patch):
-    rewrite(patch, Keeper, "kept", " if not self.reader.is_paused(node.name, it)", "")
+    rewrite(patch, KeptInstances, "kept", " if not self.reader.is_paused(node.name, it)", "")
 
 
 @mutants.caught_by(partial(stories.test_a_pause_is_the_cause_of_the_removal, "crash", 1))
 def a_paused_instance_is_merely_lost(patch):
-    patch.setattr(Keeper, "attribute_pauses", lambda _, effects: effects)
+    patch.setattr(KeptInstances, "attribute_pauses", lambda _, effects: effects)
 
 
 @mutants.caught_by(
     with_patch(partial(stories.test_a_server_stays_while_its_queue_is_full, diallers=0))
 )
-def the_keeper_relies_on_the_dialler(patch):
-    rewrite(patch, Keeper, "_begin_attempts", "peer.node.has_kept and ", "False and ")
+def keeping_relies_on_the_dialler(patch):
+    rewrite(patch, KeptInstances, "_begin_attempts", "peer.node.has_kept and ", "False and ")
 
 
 @mutants.caught_by(partial(dead_host, "power"))
@@ -76,27 +76,27 @@ def a_port_is_open_until_it_fails(patch):
 
 @mutants.caught_by(partial(dead_host, "frozen"))
 def a_frozen_host_serves(patch):
-    rewrite(patch, Keeper, "_has_telling_ports", " and not is_mute", "")
+    rewrite(patch, KeptInstances, "_has_telling_ports", " and not is_mute", "")
 
 
 @mutants.caught_by(stories.test_another_member_gets_the_address_and_the_port)
 def an_address_has_one_owner_for_ever(patch):
-    rewrite(patch, Keeper, "_has_telling_ports", " and not is_reused", "")
+    rewrite(patch, KeptInstances, "_has_telling_ports", " and not is_reused", "")
 
 
 @mutants.caught_by(stories.test_no_attempt_at_an_endpoint_from_which_no_heartbeat_came)
 def any_endpoint_is_tried(patch):
-    rewrite(patch, Keeper, "_has_telling_ports", "peer.heard_from == ", "")
+    rewrite(patch, KeptInstances, "_has_telling_ports", "peer.heard_from == ", "")
 
 
 @mutants.caught_by(stories.test_neither_a_healthy_cluster_nor_a_restart_causes_an_attempt)
 def each_restart_is_a_loss(patch):
-    patch.setattr(Keeper, "_lead", lambda *_: 60.0)
+    patch.setattr(KeptInstances, "_lead", lambda *_: 60.0)
 
 
 @mutants.caught_by(stories.test_each_new_agent_crashes_before_its_sync)
 def a_handover_ends_all_instances(patch):
-    patch.setattr(keeper, "_has_stalled", lambda *_: False)
+    patch.setattr(kept_instances, "_has_stalled", lambda *_: False)
 
 
 @mutants.caught_by(stories.test_the_stopped_agent_of_the_only_host_returns)
@@ -106,26 +106,26 @@ def a_new_incarnation_begins_without_them(patch):
 
 @mutants.caught_by(stories.test_a_kept_host_with_600_ports_loses_power)
 def each_port_of_a_dead_host_is_awaited(patch):
-    rewrite(patch, Keeper, "_on_silence", "host.served_at = NEVER", "pass")
+    rewrite(patch, KeptInstances, "_on_silence", "host.served_at = NEVER", "pass")
 
 
 @mutants.caught_by(
     with_patch(stories.test_a_silent_port_does_not_end_its_host_while_attempts_are_rare)
 )
 def one_silent_port_speaks_for_its_host(patch):
-    rewrite(patch, Keeper, "_on_silence", "SECOND_OPINIONS", "0")
+    rewrite(patch, KeptInstances, "_on_silence", "SECOND_OPINIONS", "0")
 
 
 @mutants.caught_by(
     with_patch(stories.test_dead_hosts_with_many_ports_leave_a_turn_to_one_that_serves)
 )
 def the_hosts_take_no_turns(patch):
-    patch.setattr(keeper, "_URGENCY", lambda port: port.tried_at)
+    patch.setattr(kept_instances, "_URGENCY", lambda port: port.tried_at)
 
 
 @mutants.caught_by(with_patch(stories.test_each_of_many_lost_agents_has_its_turn_in_time))
 def the_work_begins_too_late(patch):
-    rewrite(patch, Keeper, "_lead", " + work", "")
+    rewrite(patch, KeptInstances, "_lead", " + work", "")
 
 
 @mutants.caught_by(cut_off)

@@ -3,7 +3,7 @@
 import pytest
 
 from discoagent.agent.host.credentials import ProcessFacts, process_owner, user_owner
-from discoagent.agent.stored.sync_rules import is_lasting, overlaid
+from discoagent.agent.stored.fsync_rules import is_lasting, overlaid
 from discoagent.core.entry import Kind
 from discoagent.model.instance import NO_META, Body, Lifetime, Owner
 from discoagent.store.rows import StoredEntry
