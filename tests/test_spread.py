@@ -19,9 +19,9 @@ from dns.rdatatype import AAAA, SRV, A
 
 from discoagent import Disco
 from tests.agent.harness import Cluster, scratch_directory
-from tests.doors import test_resolvers as resolvers
+from tests.doors.dns import test_resolvers as resolvers
+from tests.doors.dns.queries import opt, query
 from tests.doors.dns_door import DnsDoor
-from tests.doors.dns_queries import opt, query
 from tests.doors.door import HttpDoor
 from tests.doors.programs import AddressHandler, ProgramHost, missing
 from tests.house.project import ROOT

@@ -17,8 +17,8 @@ from discoagent.store.directory import LISTENERS_NAME
 from tests.adapters.presence_app import authorize
 from tests.agent.harness import NO_DOORS, Cluster, scratch_directory, start_agent
 from tests.agent.programs import few_topics, hung_lookups
-from tests.doors import presence_socket
 from tests.doors.door import HttpDoor
+from tests.doors.presence import presence_socket
 from tests.phoenix.sockets import OK, connected, error
 from tests.waiting import DEADLINE, until
 

@@ -38,7 +38,7 @@ def _growth(
 ) -> float:
     settings = {"token_file": "token"}
     with (
-        TlsDoor(path, directory, settings, module="tests.doors.small_buffers") as door,
+        TlsDoor(path, directory, settings, module="tests.doors.http.small_buffers") as door,
         Disco(path) as disco,
         ExitStack() as stack,
     ):

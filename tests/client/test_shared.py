@@ -1,6 +1,6 @@
 """`register(shared=True)`: which process is the server, and what ends its instance.
 
-This process plays the master. `tests/doors/test_workers.py` has the real servers.
+This process plays the master. `tests/doors/servers/test_workers.py` has the real servers.
 """
 
 import os

@@ -18,7 +18,7 @@ from discoagent.client import Disco
 from discoagent.doors.http.streams import STREAMS_MAX
 from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.door import Host, HttpDoor
-from tests.doors.event_streams import told_to_reconnect
+from tests.doors.http.event_streams import told_to_reconnect
 from tests.waiting import DEADLINE, wait_until
 
 
@@ -137,7 +137,7 @@ def is_reset(client: socket.socket, seconds: float = DEADLINE) -> bool:
 def test_clients_that_do_not_read(host: Host) -> None:
     """Their streams are closed, and so is the oldest connection of too many unread answers."""
     register_large(host, "long", 55)  # two answers are within the limit
-    with HttpDoor(host.agent.socket, module="tests.doors.low_limits") as door:
+    with HttpDoor(host.agent.socket, module="tests.doors.http.low_limits") as door:
         with unread(door, "/v1/watch?service=long") as stream:
             assert is_reset(stream)
         with unread(door, first(53, "long")) as oldest, unread(door, first(54, "long")) as second:
@@ -152,7 +152,10 @@ def test_clients_that_do_not_read(host: Host) -> None:
 def test_equal_answers_share_their_room(host: Host) -> None:
     """Of different ones only two would fit, and the third would have the first one reset."""
     register_large(host, "equal", 55)
-    with HttpDoor(host.agent.socket, module="tests.doors.low_limits") as door, ExitStack() as stack:
+    with (
+        HttpDoor(host.agent.socket, module="tests.doors.http.low_limits") as door,
+        ExitStack() as stack,
+    ):
         clients = [stack.enter_context(unread(door, first(55, "equal"))) for _ in range(5)]
         assert [rows_read(it) for it in clients] == [55] * 5
 
@@ -161,7 +164,10 @@ def test_blocking_queries_beyond_the_room_all_get_their_answer(host: Host) -> No
     """Their answers differ, so most of them wait for room."""
     service, counts = "crowded", range(44, 56)
     register_large(host, service, 55)
-    with HttpDoor(host.agent.socket, module="tests.doors.low_limits") as door, ExitStack() as stack:
+    with (
+        HttpDoor(host.agent.socket, module="tests.doors.http.low_limits") as door,
+        ExitStack() as stack,
+    ):
         path = f"/v1/health/service/{service}"
         index = door.ask(path).headers["X-Consul-Index"]
         path += f"?index={index}"
@@ -183,7 +189,7 @@ def test_a_hundred_blocking_queries_on_a_large_service(host: Host) -> None:
         host.disco.register("wide", port=port, static=True)
     path = "/v1/health/service/wide"
     with (
-        HttpDoor(host.agent.socket, module="tests.doors.small_buffers") as door,
+        HttpDoor(host.agent.socket, module="tests.doors.http.small_buffers") as door,
         ExitStack() as stack,
     ):
         index = door.ask(path).headers["X-Consul-Index"]

@@ -17,7 +17,7 @@ from discoagent.doors.xds.catalog import NO_SERVICE, Catalog
 from discoagent.doors.xds.retention import Retention
 from discoagent.doors.xds.session import Session
 from discoagent.model.instance import Instance
-from tests.doors.test_whole_lists import CHANGES, NODES, Door, change_an_instance, remove_some
+from tests.doors.http.test_whole_lists import CHANGES, NODES, Door, change_an_instance, remove_some
 from tests.doors.xds.ads import Response
 
 TAGS = ("a", "A", "ab", "b.a", "a.b.c", "İ", "ΑΣ")

@@ -12,8 +12,8 @@ from urllib.parse import quote
 import pytest
 
 from tests.agent.harness import Cluster, scratch_directory
-from tests.doors import browsing
-from tests.doors.browsing import expect
+from tests.doors.dashboard import browsing
+from tests.doors.dashboard.browsing import expect
 from tests.examples.test_room import lists, logs, say
 from tests.house.project import ROOT
 from tests.processes import Running

@@ -1,4 +1,4 @@
-"""The files of `examples/prometheus`. `tests/doors/test_alerts.py` runs them in a Prometheus."""
+"""The files of `examples/prometheus`. `tests/doors/http/test_alerts.py` runs them."""
 
 import re
 from functools import partial

@@ -14,8 +14,8 @@ import httpx
 import pytest
 
 from tests.agent.harness import Cluster, scratch_directory
-from tests.doors import browsing
-from tests.doors.browsing import MARKUP, expect, opened
+from tests.doors.dashboard import browsing
+from tests.doors.dashboard.browsing import MARKUP, expect, opened
 from tests.doors.door import HttpDoor
 from tests.house.project import ROOT
 from tests.lab import cluster as lab

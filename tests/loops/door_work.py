@@ -24,7 +24,7 @@ from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from tests.doors.containers.door import QUICK, ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
 from tests.doors.dns_door import DnsDoor
-from tests.doors.presence_socket import connected
+from tests.doors.presence.presence_socket import connected
 from tests.doors.tls_door import TOKEN, TlsDoor, write_secret
 from tests.doors.xds.ads import Ads, framed, request
 from tests.loops.host import ADDRESS
@@ -92,7 +92,7 @@ def status_of(door, method, path):
 
 
 def http_door(host):
-    settings, module = {"token_file": "token"}, host.program("tests.doors.telling_routes")
+    settings, module = {"token_file": "token"}, host.program("tests.doors.http.telling_routes")
     door = host.enter_context(TlsDoor(host.socket, host.directory, settings, module=module))
 
     return door, lambda: chain(_every_route(door), _further_requests(host, door))

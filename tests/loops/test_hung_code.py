@@ -10,7 +10,7 @@ import pytest
 from discoagent.errors import AgentUnavailable
 from tests.agent.harness import FRESH
 from tests.agent.notified import Listener
-from tests.doors.presence_socket import connected
+from tests.doors.presence.presence_socket import connected
 from tests.doors.tls_door import TOKEN
 from tests.loops import agent_work, door_work
 from tests.loops.host import Host

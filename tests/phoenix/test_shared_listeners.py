@@ -13,8 +13,8 @@ from discoagent.errors import InvalidRequest, Refused
 from discoagent.phoenix import relays
 from tests.adapters.presence_app import authorize
 from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
-from tests.doors import presence_socket
 from tests.doors.door import HttpDoor
+from tests.doors.presence import presence_socket
 from tests.phoenix.sockets import OK, connected, error
 from tests.waiting import DEADLINE, until
 

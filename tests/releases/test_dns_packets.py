@@ -10,7 +10,7 @@ import dns.message
 import pytest
 from dns.rcode import BADVERS, FORMERR, NOERROR, NOTIMP, NXDOMAIN, REFUSED, SERVFAIL
 
-from tests.doors.dns_queries import generated, mutated
+from tests.doors.dns.queries import generated, mutated
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
 from tests.soak import in_soak

@@ -27,7 +27,7 @@ from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import own_loopback
 from tests.doors.beside_consul.systems import own_network
 from tests.doors.containers.mock_engine import MockEngine
-from tests.doors.presence_socket import connected
+from tests.doors.presence.presence_socket import connected
 from tests.doors.programs import get
 from tests.doors.tls_door import TlsDoor
 from tests.doors.xds.ads import Ads

@@ -118,7 +118,7 @@ class Planted(ExitStack):
         socket, start = self.a.socket, self.enter_context
         group = {"DOOR_GROUP": str(MEMBER)}
         self.http = start(HttpDoor(socket, module="tests.doors.unprivileged", variables=group))
-        self.privileged = start(HttpDoor(socket, module="tests.doors.telling_routes"))
+        self.privileged = start(HttpDoor(socket, module="tests.doors.http.telling_routes"))
         self.with_tokens = start(TlsDoor(socket, self.directory, {"token_file": "token"}))
         self.dns = start(DnsDoor(socket)).ready()
         argv = [sys.executable, "-m", "discoagent.doors.xds", "--socket", socket]

@@ -23,7 +23,7 @@ from discoagent import cli
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from tests.agent.harness import Raw
 from tests.agent.users import as_user
-from tests.doors.presence_socket import connected
+from tests.doors.presence.presence_socket import connected
 from tests.doors.xds.ads import Ads
 from tests.releases.surface import DNS_NAMES
 from tests.security.planted import ROOM

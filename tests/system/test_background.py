@@ -49,7 +49,7 @@ def test_a_failed_timer_ends_the_agent_with_7_even_if_the_log_fails(directory):
 def test_a_failed_renewal_of_the_certificate_ends_the_door(directory):
     with (
         start_agent(directory) as agent,
-        TlsDoor(agent.socket, directory, module="tests.doors.failing_renewal") as door,
+        TlsDoor(agent.socket, directory, module="tests.doors.http.failing_renewal") as door,
     ):
         door.signal(signal.SIGUSR1)
         assert_fails(door)

@@ -23,7 +23,7 @@ from tests.agent.keyed import KeyedCluster
 from tests.agent.users import STRANGER, as_user
 from tests.cli.ctl import remark, started
 from tests.doors.door import HttpDoor
-from tests.doors.event_streams import Stream
+from tests.doors.http.event_streams import Stream
 from tests.phoenix.sockets import connected
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, until, wait_until

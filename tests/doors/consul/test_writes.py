@@ -276,7 +276,7 @@ def test_the_next_request_finds_a_new_id_though_events_are_late(tmp_path):
     }
     with (
         start_agent(tmp_path) as agent,
-        HttpDoor(agent.socket, module="tests.doors.late_events") as door,
+        HttpDoor(agent.socket, module="tests.doors.http.late_events") as door,
     ):
         for path, body in requests.items():
             assert door.ask(f"/v1/agent/{path}", "PUT", body).status == 200, path

@@ -13,8 +13,8 @@ import dns.rcode
 import pytest
 
 from tests.doors.datacenters.east import HOSTS
+from tests.doors.dns.zones import summary
 from tests.doors.dns_door import DnsDoor
-from tests.doors.dns_zones import summary
 from tests.waiting import DEADLINE, wait_until
 
 SRV = ["SRV 1 1 81 0a020001.addr.consul.", f"SRV 1 1 82 fd{'0' * 29}2.addr.consul."]

@@ -8,7 +8,7 @@ import dns.rcode
 
 from tests.doors.datacenters.east import east_and_west
 from tests.doors.datacenters.test_http import blocked, index_of
-from tests.doors.dns_zones import summary
+from tests.doors.dns.zones import summary
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 

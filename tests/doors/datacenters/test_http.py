@@ -16,7 +16,7 @@ from tests.doors.consul.test_addresses import URLS
 from tests.doors.consul.test_indexes import as_in_lua
 from tests.doors.datacenters.east import HOSTS
 from tests.doors.door import HttpDoor
-from tests.doors.event_streams import Stream
+from tests.doors.http.event_streams import Stream
 from tests.waiting import DEADLINE, wait_until
 
 # -- the door's own API ----------------------------------------------------------------------------

@@ -7,7 +7,7 @@ import pytest
 
 from discoagent import Disco
 from tests.agent.sites import Sites
-from tests.doors.browsing import browser, expect, opened
+from tests.doors.dashboard.browsing import browser, expect, opened
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 

@@ -14,8 +14,8 @@ from discoagent.datacenters.limits import VIEWS_MAX
 from discoagent.errors import DatacenterUnreachable
 from tests.doors.datacenters.east import HOSTS, east_and_west
 from tests.doors.datacenters.test_http import blocked, settled
+from tests.doors.dns.zones import summary
 from tests.doors.dns_door import DnsDoor
-from tests.doors.dns_zones import summary
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 

@@ -1,4 +1,4 @@
-"""The operations of the OpenAPI document, which tests/doors/test_openapi.py verifies."""
+"""The operations of the OpenAPI document, which tests/doors/http/test_openapi.py verifies."""
 
 import re
 from typing import NamedTuple
