@@ -16,6 +16,8 @@ from tests.agent.harness import Cluster
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 # For the weights below; computed with sha256sum and perl, from the formula in the reference.
 ORDERS = {
     "user:7": ["cache-1@b", "cache-2@b", "cache-2@a", "cache-1@a"],
@@ -86,6 +88,7 @@ def choices(disco):
     return [name(disco.resolve("cache", key=key)) for key in KEYS]
 
 
+@pytest.mark.quick("b")
 @pytest.mark.parametrize("node", ["a", "b"])
 @pytest.mark.usefixtures("patient_clients")
 def test_every_way_gives_the_same_instance(cluster, node):

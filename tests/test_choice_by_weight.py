@@ -21,6 +21,8 @@ from tests.client.test_choice import WEB
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 def instances(*weights, state="warning"):
     return [
@@ -107,6 +109,7 @@ def test_a_canary_gets_its_share(agent, way):
     assert_share(ports.count(2), 1500, 0.05)
 
 
+@pytest.mark.quick
 def test_a_canary_gets_its_share_from_discoctl(agent, monkeypatch):
     """A command is slow, so evenly spaced numbers stand in for the random ones."""
     ports = []

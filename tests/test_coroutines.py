@@ -3,8 +3,12 @@
 import sys
 from xml.etree import ElementTree as ET
 
+import pytest
+
 from tests.house.project import ROOT
 from tests.processes import Running
+
+pytestmark = pytest.mark.thorough
 
 TESTS = """
 import asyncio, contextlib, pytest

@@ -11,6 +11,8 @@ import pytest
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.processes import Running
 
+pytestmark = pytest.mark.thorough
+
 FAULTY = "tests.agent.programs.faulty"
 TESTS = f"""
 import pytest

@@ -28,6 +28,8 @@ from tests.house.project import ROOT
 from tests.seeded_workers import WAYS
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 RISK = 1e-8  # that a case fails by chance; there are fewer than 100 cases
 QUERIES, BURST = 4_000, 20
 ADDRESSES = {

@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from tests.house.project import ROOT
-from tests.tiers import DEAR, TESTS
+
+pytestmark = pytest.mark.thorough
 
 # One slow file with a quick test, one without, and a cheap one.
 FILES = (
@@ -27,12 +28,6 @@ def collected(*words):
     return {line for line in printed.splitlines() if line.startswith(FILES) and "::" in line}
 
 
-def test_the_table_names_tests_that_exist():
-    for name, quick in DEAR.items():
-        text = (TESTS / name).read_text(encoding="utf-8")
-        assert [it for it in quick if f"def {it.partition('[')[0]}(" not in text] == []
-
-
 def test_each_test_is_in_one_tier_and_a_named_file_runs_whole():
     quick, thorough = collected(), collected("-m", "thorough")
 
@@ -42,12 +37,13 @@ def test_each_test_is_in_one_tier_and_a_named_file_runs_whole():
     assert {it.partition("::")[0] for it in thorough} == {FILES[0], FILES[1]}
 
 
-def test_the_mark_thorough_outside_the_table_stops_the_collection(tmp_path):
-    (tmp_path / "test_it.py").write_text("import pytest\n@pytest.mark.thorough\ndef test_it(): ...")
+def test_a_mark_that_its_file_does_not_name_stops_the_collection(tmp_path):
+    text = "from pytest import mark as m\n@m.thorough\ndef test_it(): ..."
+    (tmp_path / "test_it.py").write_text(text)
     argv = [sys.executable, "-m", "pytest", "-p", "tests.tiers", "-p", "no:cacheprovider", tmp_path]
     environ = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
 
     ran = subprocess.run(argv, cwd=ROOT, env=environ, capture_output=True, text=True, check=False)
 
     assert ran.returncode == pytest.ExitCode.USAGE_ERROR
-    assert "test_it.py::test_it: add its file to the table in tests/tiers.py" in ran.stderr
+    assert "test_it.py::test_it: write `mark.thorough` in its file" in ran.stderr

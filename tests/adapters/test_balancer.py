@@ -13,6 +13,8 @@ from discoagent.client.answers import Choices
 from discoagent.client.choice import by_key
 from tests.adapters.fleets import instance
 
+pytestmark = pytest.mark.thorough
+
 QUICK, ERROR = (Outcome.SUCCEEDED, 0.004), (Outcome.FAILED, 0.001)
 SLOW, SILENT = (Outcome.SUCCEEDED, 0.3), (Outcome.UNREACHABLE, 5)
 SICKNESSES = {"error": ERROR, "slow": SLOW} | {
@@ -124,6 +126,7 @@ def test_the_shares_beside_sick_instances(weights, sick, expected, at_once):
     assert shares(got, len(weights)) == pytest.approx(expected, abs=0.03)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("seconds", "pauses"), [(0, [1, 2, 4, 8, 16, 30, 30]), (0.5, [5, 5, 5, 8]), (5, [30])]
 )

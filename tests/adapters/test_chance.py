@@ -9,6 +9,8 @@ from tests.adapters.fleets import CALLERS, ONSET, SICKNESSES, World, generate, s
 from tests.benchmarks.kit.report import quantile
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 RECOVERY_SECONDS = 3
 
 

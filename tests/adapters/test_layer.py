@@ -26,9 +26,12 @@ from tests.adapters.layers import a, b, cluster, layer_at, member, numbered, res
 from tests.soak import in_soak
 from tests.waiting import until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 
+@pytest.mark.quick
 async def test_a_group_and_a_channel_across_hosts(a, b, cluster, layer_at):
     other = layer_at(cluster["b"], prefix="other")
     here, there, apart = await member(a), await member(b), await member(other)

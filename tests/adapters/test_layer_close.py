@@ -10,6 +10,8 @@ from tests.adapters.layers import a, b, cluster, layer_at, numbered  # noqa: F40
 from tests.agent.harness import scratch_directory, start_agent
 from tests.waiting import DEADLINE, until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 

@@ -15,6 +15,8 @@ from discoagent.adapters.messaging.sending import Sender
 from tests.adapters.layers import Program, a, b, cluster, layer_at, numbered, rest  # noqa: F401
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 
@@ -95,6 +97,7 @@ def test_only_the_secret_of_an_offer_gets_a_job_and_then_all_is_quiet(a, cluster
         assert any(listener.poll(2 * handover.OFFER_SECONDS) is None for _ in range(2))
 
 
+@pytest.mark.quick
 async def test_a_requested_job_finds_room_and_keeps_its_expiry():
     boxes, offer = Mailboxes(Limits(60, 60, lambda _: 1)), Offer("holder", "secret")
     taking = asyncio.create_task(boxes.take("jobs", print))

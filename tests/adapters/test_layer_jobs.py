@@ -14,6 +14,8 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.waiting import run_bounded, until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 

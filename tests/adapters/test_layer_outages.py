@@ -14,6 +14,8 @@ from tests.adapters.layers import layer_at, member, numbered, rest  # noqa: F401
 from tests.agent.harness import STEADY, Cluster
 from tests.waiting import until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 

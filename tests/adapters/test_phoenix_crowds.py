@@ -18,6 +18,8 @@ from tests.loop_time import VirtualLoop
 from tests.phoenix.sockets import OK, connected, error
 from tests.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 REFUSED = error("unauthorized")
@@ -93,6 +95,7 @@ def test_a_crowd_behind_one_thread_gets_its_replies_with_few_wasted_calls(caplog
     assert 1 <= len(warnings(caplog)) <= 2
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("left_after", "cancelled_after"), [(0, 2), (1.5, 2), (10, 10)])
 def test_a_leave_cancels_an_authorize_that_is_two_seconds_old(caplog, left_after, cancelled_after):
     ages = []

@@ -14,6 +14,8 @@ from discoagent.phoenix.logouts import LOGOUT_TOPIC
 from tests.adapters.presence_app import agent, disco  # noqa: F401
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 

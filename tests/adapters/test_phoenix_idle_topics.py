@@ -22,6 +22,8 @@ from tests.doors.presence import presence_socket
 from tests.phoenix.sockets import OK, connected, error
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 TOPICS = [f"user:{it}" for it in range(few_topics.SUBSCRIBED + few_topics.ORDINARY)]
 
 
@@ -44,6 +46,7 @@ async def assert_mail_arrives(disco, browser, topics):
         assert await browser.message() == ("mail", {"to": topic})
 
 
+@pytest.mark.quick
 async def test_a_topic_without_metas_has_no_task():
     async with serving() as (_, disco, _, browser):
         await browser.beat()

@@ -19,6 +19,8 @@ from tests.phoenix.sockets import OK, connected
 from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 PRIVATE = [f"user:{it}" for it in range(50)]
 LARGE = {"text": "x" * 15_000}
 

@@ -17,6 +17,8 @@ from tests.loop_time import VirtualLoop
 from tests.phoenix.sockets import connected
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 HANG = {"hang": 1}

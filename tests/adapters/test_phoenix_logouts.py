@@ -20,9 +20,12 @@ from tests.agent.test_lost_messages import FAST
 from tests.phoenix.sockets import ClosedError, connected, error
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 
+@pytest.mark.quick
 async def test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests(
     app, disco, monkeypatch
 ):

@@ -17,6 +17,8 @@ from tests.agent.harness import Cluster
 from tests.phoenix.sockets import OK, connected
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 
 @asynccontextmanager
 async def serving(count):

@@ -14,6 +14,8 @@ from tests.adapters.phoenix_world import World, world_of
 from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 FAULTS = [
     (World.calm,),
     (World.last_pushes,),

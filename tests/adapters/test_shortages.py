@@ -14,6 +14,8 @@ from tests.processes import Running
 from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 run_story = partial(shortages.run_story, "tests.adapters.shortage_stories")

@@ -34,6 +34,8 @@ from tests.core.vocabulary import record
 from tests.processes import Running
 from tests.waiting import DEADLINE, until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 OWNER = """
 import signal, sys
 from discoagent import Disco
@@ -98,6 +100,7 @@ def test_a_registration_and_a_health_change_release_the_batch(cluster):
             ask(cluster["a"], "ttl", id="checked", word="pass")
 
 
+@pytest.mark.quick
 def test_wait_seen_releases_the_batch(cluster):
     with releasing(cluster) as topic:
         sync(cluster["a"])

@@ -16,6 +16,8 @@ from tests.agent.harness import STEADY, Cluster, scratch_directory, start_agent
 from tests.agent.local_world import a_process
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
@@ -24,6 +26,7 @@ def cluster() -> Iterator[Cluster]:
         yield running
 
 
+@pytest.mark.quick
 def test_registered_here_seen_there(cluster: Cluster) -> None:
     """Added, updated with before and after, removed with its cause and actor, on every agent."""
     with cluster["a"].raw() as asker, cluster["b"].raw() as b, cluster["c"].raw() as c:
@@ -42,6 +45,7 @@ def test_registered_here_seen_there(cluster: Cluster) -> None:
             assert removed.actor == web.owner
 
 
+@pytest.mark.quick
 def test_a_process_ends_there_too(cluster: Cluster) -> None:
     """The cause is that of its own agent."""
     with cluster["a"].raw() as asker, cluster["b"].raw() as watcher, a_process() as process:
@@ -52,6 +56,7 @@ def test_a_process_ends_there_too(cluster: Cluster) -> None:
         assert [next(events).cause, next(events).cause] == ["registered", "exit:SIGKILL"]
 
 
+@pytest.mark.quick
 def test_every_agent_has_the_reason(cluster: Cluster) -> None:
     """A failing check is explained everywhere, without its output, which its owner may read."""
     with cluster["a"].raw() as asker, cluster["b"].raw() as watcher:

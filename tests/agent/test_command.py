@@ -14,6 +14,8 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.processes import Running, agent, clean_environment
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 READY = r"^ready node=(\S+) socket=(\S+) bind=(\S+)$"
 
 
@@ -40,6 +42,7 @@ def flags(directory: Path, *more: str) -> list[str]:
 # --- the configuration ---
 
 
+@pytest.mark.quick
 def test_check_config_of_a_good_one(tmp_path: Path) -> None:
     """The exit code is 0 and no agent is started; warnings are printed."""
     checked = ran(*flags(tmp_path), "--check-config", DISCOAGENT_FOO="1")
@@ -102,6 +105,7 @@ def test_help_and_version() -> None:
 # --- running and ending ---
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_runs_until_it_is_stopped(tmp_path: Path, number: signal.Signals) -> None:
     """One ready line with what is needed to reach it; stopped: exit 0 and the socket is gone."""

@@ -4,10 +4,14 @@ import contextlib
 import time
 from collections.abc import Iterator
 
+import pytest
+
 from discoagent.client import Disco
 from tests.agent.harness import Cluster
 from tests.agent.restarting import NODES, Witness, mark, told
 from tests.waiting import DEADLINE
+
+pytestmark = pytest.mark.thorough
 
 TIMING = {"heartbeat_interval": "200ms", "suspect_after": "500ms", "down_after": "1800ms"}
 PATIENCE = 4.0  # seconds for which an agent that starts waits for former peers that are silent

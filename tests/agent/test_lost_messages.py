@@ -8,6 +8,8 @@ import pytest
 from tests.agent.harness import Cluster, Raw
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 FAST = {
     "timing.heartbeat_interval": "200ms",
     "timing.suspect_after": "500ms",

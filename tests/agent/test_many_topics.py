@@ -19,7 +19,7 @@ from tests.phoenix.sockets import OK, connected
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(180)]
 
 TOPICS = [f"user:{it}" for it in range(30_000)]
 TOPICS_PER_SOCKET = 50

@@ -14,6 +14,8 @@ from tests.agent.programs import few_topics
 from tests.agent.users import STRANGER, as_user
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 KINDS = ["watch", "listen"]
 FULL = [f"user:{it}" for it in range(few_topics.SUBSCRIBED)]
 

@@ -15,6 +15,8 @@ from tests.agent.test_command import ran
 from tests.machines.probes import own_group
 from tests.processes import Running
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def directory():

@@ -10,6 +10,8 @@ from tests.agent.harness import Cluster, own_loopback, scratch_directory, start_
 from tests.store.stores import copied
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster():

@@ -18,6 +18,8 @@ from tests.agent.programs.small_limits import ENTRIES, SECRET
 from tests.agent.users import STRANGER, as_user, privileges
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 PROGRAM = "tests.agent.programs.small_limits"
 NO_NAMES = "tests.agent.programs.no_names"
 

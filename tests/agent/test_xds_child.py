@@ -12,6 +12,8 @@ from tests.doors.xds.ads import Ads
 from tests.processes import CHECK_CONFIG
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 def findings(raw):
     return [it[2] for it in raw.ask("examine")["diagnoses"] if it[0] == "discoagent-xds"]

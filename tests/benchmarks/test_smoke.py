@@ -58,6 +58,8 @@ from tests.benchmarks.kit import catalog_cases, report
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY
 
+pytestmark = pytest.mark.thorough
+
 FEW_TOPICS = private_topics.Size(topics=4, most=8, rooms=(2,), rounds=2, look=0.02)
 TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "propagation": (

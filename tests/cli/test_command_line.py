@@ -18,6 +18,8 @@ from discoagent.cli.app import COMMANDS
 from discoagent.cli.command import EXITS
 from tests.cli.ctl import ARGV, Ask, command, ctl, environment
 
+pytestmark = pytest.mark.thorough
+
 PROMISED = {
     *("broadcast", "check", "datacenters", "listen", "traffic"),
     *("list", "services", "get", "resolve", "register", "run", "update", "deregister", "ttl"),

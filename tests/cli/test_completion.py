@@ -22,6 +22,8 @@ from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl, environment
 from tests.processes import write_discoctl
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 ROOT = str(Path(__file__).parents[2])
 START = {
     "bash": (["bash", "--norc", "--noprofile", "-i"], ". ./script"),
@@ -139,6 +141,7 @@ def test_words_and_names(shell: Shell) -> None:
         wait_until(lambda: shell.completed(typed) == expected)  # noqa: B023 - called at once
 
 
+@pytest.mark.quick
 def test_files_where_files_are_meant(shell: Shell, tmp_path: Path) -> None:
     """Files are completed for options that take a path, and in the CMD of `run`."""
     (tmp_path / "some-file").touch()

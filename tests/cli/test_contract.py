@@ -19,6 +19,8 @@ from tests.cli.contract import faults, schemas
 from tests.cli.ctl import ANSWER_SECONDS, Answer, Ask, command, ctl, line, started
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 WITHOUT_JSON = {
     "completion": "a script for a shell",
     "dev": "what a shell reads, then events as of watch",

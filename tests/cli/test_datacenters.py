@@ -18,6 +18,8 @@ from tests.cli.ctl import ANSWER_SECONDS, line, remark, started
 from tests.client.conftest import connect  # noqa: F401 - a fixture
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 DB = "10.1.0.1:5432\n"
 TEMPLATE = "{% for it in service('NAME', dc='west') %}\n{{ it | hostport }}\n{% endfor %}\n"
 
@@ -97,6 +99,7 @@ def say(ask):
     return lambda words: ask(*shlex.split(words))
 
 
+@pytest.mark.quick
 def test_queries(sites, say):
     assert say("list --dc west -o name").out == "db/db-5432@a\nweb/web-81@a\n"
     assert say("list web --dc EAST --near -o name").out == "web/web-80@a\n"
@@ -134,6 +137,7 @@ def test_an_unknown_datacenter(sites, say, command):
     assert "east, west" in err
 
 
+@pytest.mark.quick
 def test_failover(sites, say):
     """An instance without a port does not keep it here."""
     assert say("resolve web --failover") == (0, "10.0.0.1:80\n", "")

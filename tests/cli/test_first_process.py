@@ -10,7 +10,7 @@ from tests.lab.engine import children, has_client
 from tests.processes import Running
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.root("namespaces")
+pytestmark = [pytest.mark.thorough, pytest.mark.root("namespaces")]
 
 DISCOCTL = [
     "unshare",

@@ -9,6 +9,8 @@ import pytest
 from tests.cli.agents import Agent
 from tests.cli.ctl import ANSWER_SECONDS, ARGV, environment
 
+pytestmark = pytest.mark.thorough
+
 # Starts its arguments with much that is not the default.
 UNUSUAL = """
 import os, resource, signal, sys

@@ -10,7 +10,7 @@ import pytest
 from tests.agent.harness import scratch_directory
 from tests.agent.users import STRANGER, as_user
 
-pytestmark = pytest.mark.usefixtures("disco")
+pytestmark = [pytest.mark.thorough, pytest.mark.usefixtures("disco")]
 REPLACING = ("render t.j2 {} --once", "dashboard --out {}", "sd prometheus --file {}")
 ALL = (*REPLACING, "keygen {}", "bundle {}", "keys install {}")
 

@@ -13,6 +13,8 @@ from tests.cli.ctl import ANSWER_SECONDS, line, started
 from tests.client.stub import Stub, friendly
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 WAIT_SECONDS = 0.1
 # Prints each signal. Its arguments are the timeout of each wait, and whether descriptors are left.
 READS = """
@@ -67,6 +69,7 @@ def paused_beyond(process, timeout):
     process.send_signal(signal.SIGCONT)
 
 
+@pytest.mark.quick
 @with_and_without_descriptors
 def test_a_pause_beyond_the_timeout_neither_invents_nor_loses_a_signal(has_descriptors):
     with reading(WAIT_SECONDS, has_descriptors) as reader:

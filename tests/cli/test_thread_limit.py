@@ -10,6 +10,8 @@ from discoagent.errors import DiscoError
 from tests.cli import ctl
 from tests.cli.ctl import ANSWER_SECONDS, line, started
 
+pytestmark = pytest.mark.thorough
+
 # Root is exempt from RLIMIT_NPROC, so the failure is injected.
 LIMITED = """
 import os, runpy, threading

@@ -10,6 +10,8 @@ from discoagent.aio import AsyncDisco
 from tests.agent.harness import Cluster
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def agent():

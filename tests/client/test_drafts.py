@@ -10,6 +10,8 @@ from discoagent import AgentUnavailable, Disco, InvalidRequest, NoInstance, Time
 from tests.agent.harness import start_agent
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def socket(tmp_path):

@@ -6,6 +6,8 @@ from discoagent import Disco
 from tests.client.test_forks import lines_of
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 PROGRAM = """
 class Owner:
     def __init__(self):

@@ -5,10 +5,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
 from tests.agent.harness import AgentProcess, start_agent
 from tests.waiting import DEADLINE, wait_until
+
+pytestmark = pytest.mark.thorough
 
 PRELUDE = """
 import asyncio, gc, multiprocessing, os, signal, sys, threading, warnings
@@ -53,6 +57,7 @@ def lines_of(agent: AgentProcess, program: str) -> list[str]:
     return ran.stdout.splitlines()
 
 
+@pytest.mark.quick
 def test_each_process_has_its_own_registrations_and_connections(agent: AgentProcess) -> None:
     program = """
 disco = Disco(sys.argv[1], timeout=30)

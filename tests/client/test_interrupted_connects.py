@@ -4,7 +4,11 @@ import socket
 import subprocess
 import sys
 
+import pytest
+
 from tests.waiting import DEADLINE
+
+pytestmark = pytest.mark.thorough
 
 PROGRAM = """
 import signal, sys

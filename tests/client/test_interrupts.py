@@ -13,6 +13,8 @@ from discoagent.client import Disco
 from discoagent.errors import DiscoError
 from tests.agent.harness import AgentProcess
 
+pytestmark = pytest.mark.thorough
+
 # After these instructions CPython runs signal handlers.
 CHECKED = {dis.opmap[name] for name in ("CALL", "CALL_FUNCTION_EX", "RESUME", "JUMP_BACKWARD")}
 TRACED = ("/discoagent/", "/threading.py", "/contextlib.py")

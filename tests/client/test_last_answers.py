@@ -16,6 +16,8 @@ from discoagent.client._sync import resolver
 from tests.agent.harness import Cluster
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster():

@@ -5,12 +5,16 @@ import sys
 from collections import Counter
 from itertools import islice
 
+import pytest
+
 from discoagent.api.token import Vector, write
 from discoagent.client import Disco
 from discoagent.client.watching.view import WatchView
 from discoagent.model.presence import TopicEvent
 from tests.client.specimens import CAUGHT_UP, SYNCED, added, meta_row, reset
 from tests.waiting import DEADLINE
+
+pytestmark = pytest.mark.thorough
 
 
 def lines_to_remove(count):

@@ -9,6 +9,8 @@ from discoagent import Disco
 from discoagent.client.registration import meta_ids
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize(
     ("start", "step"), [(17 * 10**17, 0), (17 * 10**17, -(10**9)), (0, 0)], ids=str

@@ -21,6 +21,8 @@ from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
 from tests.agent.harness import Cluster
 from tests.waiting import DEADLINE, until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster():

@@ -17,6 +17,8 @@ from discoagent.model.presence import PresenceEvent
 from tests.agent.harness import Cluster
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 NO_GRACE = {"timing.restart_grace": "0"}
 TRACKING = """
 import sys
@@ -109,6 +111,7 @@ class Replay:
         assert self.shown == self.disco.presence(self.topic)
 
 
+@pytest.mark.quick
 def test_many_metas_from_several_nodes_and_processes(
     cluster: Cluster, here: Disco, there: Disco
 ) -> None:

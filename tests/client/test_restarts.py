@@ -20,6 +20,8 @@ from tests.client.blocking import Connect
 from tests.leaks import keepers
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
@@ -58,6 +60,7 @@ def test_an_address_that_was_set_by_name_survives_a_lost_state(
         assert [it.address for it in wait_until(disco.list)] == ["192.0.2.2"]
 
 
+@pytest.mark.quick
 def test_a_restart_is_no_event_on_any_agent(connect: Connect) -> None:
     with (
         Cluster("a", "b") as cluster,

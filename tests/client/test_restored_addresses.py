@@ -9,6 +9,8 @@ from tests.agent.harness import Cluster
 from tests.ports import free_address
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 UPDATED = "127.0.0.9"
 
 

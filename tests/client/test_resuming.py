@@ -19,6 +19,8 @@ from tests.client.withheld import Withheld
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster():

@@ -12,6 +12,8 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.waiting import DEADLINE, until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 CLIENTS, EACH = 4, 100
 
 

@@ -19,6 +19,8 @@ from tests.agent.users import OWNER, STRANGER, as_user, asked
 from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 # A master with one forked worker, which prints the server that it finds. Arguments: two scripts.
 FAMILY = """
 import os, socket, sys
@@ -180,6 +182,7 @@ def test_the_search_leaves_sockets_as_they_are():
         assert os.get_blocking(bound.fileno())
 
 
+@pytest.mark.quick
 def test_workers_share_an_instance_and_a_stranger_is_told_of_the_option(agent):
     with bound_port() as (bound, port), Disco(agent.socket, timeout=DEADLINE) as disco:
         argv = [sys.executable, "-c", WORKER, agent.socket, "pool", str(port)]

@@ -16,6 +16,8 @@ from tests.processes import Running
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 STORIES = "tests.client.shortage_stories"
 run_story = partial(shortages.run_story, STORIES)
 

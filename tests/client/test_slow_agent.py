@@ -5,6 +5,8 @@ import signal
 import time
 from collections import Counter
 
+import pytest
+
 from discoagent.aio import AsyncDisco
 from discoagent.client._sync.connection import WINDOW
 from discoagent.client.session import Session
@@ -12,6 +14,8 @@ from tests.agent.harness import Cluster
 from tests.client.stub import Stub, friendly
 from tests.loop_time import skip
 from tests.waiting import DEADLINE, until
+
+pytestmark = pytest.mark.thorough
 
 
 def test_restorations_are_not_repeated_behind_abandoned_ones(monkeypatch):

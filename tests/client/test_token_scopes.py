@@ -9,6 +9,8 @@ from discoagent.api import token as tokens
 from tests.agent.harness import scratch_directory, start_agent
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 WATCHES = {
     "db": lambda disco, **how: disco.watch("db", **how),
     "db web": lambda disco, **how: disco.watch("db", "web", **how),

@@ -13,6 +13,8 @@ from tests.cli.contract import schemas
 from tests.house.project import ROOT
 from tests.manual.documents import DOCUMENTS, steps
 
+pytestmark = pytest.mark.thorough
+
 RESULTS = {
     "ping": results.PingResult,
     "status": results.StatusResult,

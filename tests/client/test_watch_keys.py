@@ -21,6 +21,8 @@ from tests.agent.harness import Cluster
 from tests.client.clock import Clock
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 GRACE = 1000
@@ -42,6 +44,7 @@ def both_watches(socket, *topics, grace):
             runner.run(awaited.close())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("grace", [0, "50ms"])
 def test_events_have_the_first_and_the_last_meta(agent, disco, grace):
     first = disco.track("devices", "a", meta={"n": 1})

@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 from discoagent.consul import hcl
 from discoagent.system.text_files import BYTES_MAX
 
+pytestmark = pytest.mark.thorough
+
 MEANINGS = {
     "": {},
     'a = 1, b = "x" "c d" = true\ne.f-g = false': {"a": 1, "b": "x", "c d": True, "e.f-g": False},

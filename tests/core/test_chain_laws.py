@@ -16,6 +16,8 @@ from discoagent.core.sync import SnapshotAssembly
 from tests.core.histories import History, histories, is_the_owners
 from tests.core.vocabulary import A, state
 
+pytestmark = pytest.mark.thorough
+
 
 @st.composite
 def histories_with_deltas(draw: st.DrawFn) -> tuple[History, list[Delta]]:

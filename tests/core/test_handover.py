@@ -7,6 +7,7 @@ with the events that it emitted.
 
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -18,6 +19,8 @@ from discoagent.core.index import VisibleIndex
 from discoagent.core.node import Node
 from tests.core.cluster import replayed
 from tests.core.vocabulary import DEREGISTERED, LEFT, REGISTERED, entry, member
+
+pytestmark = pytest.mark.thorough
 
 GRACE = 15.0
 NODES = ("a", "b")

@@ -15,6 +15,8 @@ from discoagent.core.timing import TICK, Timing
 from tests.core.vocabulary import REGISTERED, calls_of, chain_of, entry, member, record
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 E1 = entry("1")
 PLACES = 150  # dead places of our own chain wait so long until they are packed
 

@@ -24,6 +24,8 @@ from tests.core.vocabulary import (
     snapshot,
 )
 
+pytestmark = pytest.mark.thorough
+
 STEPS = 1_000
 JOB = entry("job", bytes(300))
 

@@ -10,6 +10,8 @@ from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK, Timing
 from tests.core.vocabulary import calls_of, record
 
+pytestmark = pytest.mark.thorough
+
 FEW, MANY = 100, 400
 SLACK = 1.3
 

@@ -24,6 +24,8 @@ from discoagent.core.sync import Sync
 from discoagent.core.timing import LONG_CONNECT_TIMEOUT, TICK, Timing
 from tests.core.vocabulary import B, meet
 
+pytestmark = pytest.mark.thorough
+
 OPEN, REFUSED, MUTE, SILENT = DialOutcome
 
 

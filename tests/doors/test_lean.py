@@ -21,6 +21,8 @@ from tests.doors.tls_door import READ_TOKEN, TOKEN, TlsDoor, write_secret
 from tests.processes import ROOT
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 HTTP, DNS = "discoagent.doors.http.__main__", "discoagent.doors.dns.__main__"
 UNNEEDED = ("/_ssl.", "/_hashlib.", "/libcrypto.", "/_bz2.", "/_lzma.", "/_uuid.", "/_zstd.")
 
@@ -70,6 +72,7 @@ def test_a_door_with_tls_loads_only_what_tls_needs(agent, tmp_path):
         assert set(mapped(door)) <= {"/_ssl.", "/libcrypto."}
 
 
+@pytest.mark.quick
 def test_the_dns_door_imports_no_parser_for_an_edns_option(agent, monkeypatch):
     monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")  # it logs each import
     with DnsDoor(agent.socket, module=DNS) as door:

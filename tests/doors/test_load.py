@@ -21,6 +21,8 @@ from tests.doors.door import Host, HttpDoor
 from tests.doors.http.event_streams import told_to_reconnect
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 def request(line: str, body: str = "", host: str = "a", **headers: str) -> bytes:
     """Return a whole request."""

@@ -20,6 +20,8 @@ from discoagent.model.instance import Instance
 from tests.doors.http.test_whole_lists import CHANGES, NODES, Door, change_an_instance, remove_some
 from tests.doors.xds.ads import Response
 
+pytestmark = pytest.mark.thorough
+
 TAGS = ("a", "A", "ab", "b.a", "a.b.c", "İ", "ΑΣ")
 VALUES = ([], {}, [{"a": [1, {}], "b": "é,\n"}, [], 1], {"a": [{"b": None}] * 2_000}, "text")
 

@@ -14,6 +14,8 @@ from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 SHORT_GRACE = {"timing.restart_grace": "4.5s"}
 PATHS = (
     "/v1/instances?service={}",

@@ -11,6 +11,8 @@ from tests.agent.test_no_descriptor import no_descriptor_left
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def door():

@@ -16,6 +16,8 @@ from tests.doors.door import Host, HttpDoor, ask
 from tests.processes import CHECK_CONFIG, Running, agent, isolated
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 WITHOUT_AIOHTTP = (
     "import sys; sys.modules['aiohttp'] = None\n"
     "from discoagent.doors.http.__main__ import main; main()"

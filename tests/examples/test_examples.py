@@ -29,6 +29,8 @@ from tests.processes import (
 )
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def environ(tmp_path: Path) -> Iterator[dict[str, str]]:
@@ -45,6 +47,7 @@ def environ(tmp_path: Path) -> Iterator[dict[str, str]]:
         }
 
 
+@pytest.mark.quick
 def test_a_shell_service_is_listed_as_long_as_it_runs(environ: dict[str, str]) -> None:
     """Added once its server runs; stopped, it is removed with the true cause."""
     port = free_port()
@@ -120,6 +123,7 @@ def test_a_container_whose_processes_all_get_the_signal(environ: dict[str, str])
         assert disco.list("web") == []
 
 
+@pytest.mark.quick
 def test_an_application_registers_and_follows(environ: dict[str, str]) -> None:
     """It sees the service that it needs come and go; killed, it is gone itself."""
     argv = [sys.executable, str(ROOT / "examples" / "app.py"), "--port", "9000", "--needs", "db"]
@@ -171,6 +175,7 @@ def test_a_node_service_is_listed_as_long_as_it_runs(environ: dict[str, str]) ->
         assert removed.cause in ("exit", "exit:SIGKILL")
 
 
+@pytest.mark.quick
 def test_a_chat_room(environ: dict[str, str], tmp_path: Path) -> None:
     """A user has two devices on two agents; one process is killed, messages reach the rest."""
     other = f"{tmp_path}/other.sock"

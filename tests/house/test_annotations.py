@@ -8,6 +8,8 @@ import pytest
 
 from tests.releases.surface import LIBRARIES, MODULES
 
+pytestmark = pytest.mark.thorough
+
 
 def functions_of(thing):
     """Yield a function, or a class with its public methods and properties."""

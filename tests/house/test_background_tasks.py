@@ -4,7 +4,11 @@ import ast
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from tests.house.project import PACKAGE, nodes, python_files
+
+pytestmark = pytest.mark.thorough
 
 STARTERS = {"create_task", "ensure_future", "Task", "run_coroutine_threadsafe"}
 LIBRARY = {"adapters", "client"}  # these never end the process of an application

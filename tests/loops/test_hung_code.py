@@ -18,7 +18,7 @@ from tests.phoenix.sockets import ClosedError
 from tests.processes import Running
 from tests.waiting import DEADLINE, run_bounded, wait_until
 
-pytestmark = pytest.mark.root("namespaces")
+pytestmark = [pytest.mark.thorough, pytest.mark.root("namespaces")]
 TWO_IMPORTS = """
 from discoagent.system import late_reads, stall_guard
 from tests.loops.hung_code import hanging

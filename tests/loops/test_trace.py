@@ -23,7 +23,8 @@ from tests.processes import Running, agent, command_line, judge_logs
 from tests.waiting import wait_until
 
 pytestmark = [
-    pytest.mark.root,  # to trace a process that is no child, and to be another user
+    pytest.mark.thorough,
+    pytest.mark.root,
     pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed"),
 ]
 EVALUATE = """
@@ -62,6 +63,7 @@ NOT_WAITING = [
 ]
 
 
+@pytest.mark.quick
 def test_the_trace_shows_the_calls_that_may_wait(tmp_path):
     diary = Diary()
     with Running([sys.executable, "-c", EVALUATE], stdin=subprocess.PIPE) as program:

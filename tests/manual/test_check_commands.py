@@ -12,6 +12,8 @@ from tests.agent.health.test_checker import STATIC, states
 from tests.agent.local_world import in_world
 from tests.house.project import ROOT
 
+pytestmark = pytest.mark.thorough
+
 SOURCES = ("README.md", "discoagent/manual/*.md", "discoagent/**/*.py", "examples/**/*.toml")
 EXAMPLE = re.compile(r"""'exec:([^']+)'|\bexec = "([^"]+)"|\bexec:([a-z]\w*)""")
 ASKS_FOR_ENCRYPTION = 8  # the length of such a request to PostgreSQL

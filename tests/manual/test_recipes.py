@@ -17,6 +17,8 @@ from tests.manual.documents import MANUAL
 from tests.processes import Running, write_discoctl
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster():

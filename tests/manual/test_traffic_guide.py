@@ -16,6 +16,8 @@ from tests.processes import write_discoctl
 from tests.soak import in_soak
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 OWN_COMMANDS = """
 on() { node=$1; shift; discoctl --socket "$(dirname "$DISCO_SOCKET")/$node.sock" "$@" -q; }
 start_version() { for it in a b; do on $it register shop --id "$1" --tag "$1" --static; done; }

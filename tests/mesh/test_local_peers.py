@@ -17,6 +17,8 @@ from tests.mesh.peers import Peer, greet, hello, part, peers
 from tests.ports import free_address
 from tests.waiting import DEADLINE, until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 SENDER = ReplicaId("x", 1)
 
 

@@ -19,6 +19,8 @@ from tests.mesh.peers import Peer, no_descriptor_left, peers
 from tests.ports import free_port
 from tests.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 def warnings(caplog):
     return [it.getMessage() for it in caplog.records if it.levelno >= logging.WARNING]

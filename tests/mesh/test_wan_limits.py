@@ -16,6 +16,8 @@ from tests.mesh.peers import GREETING
 from tests.mesh.test_hostile import is_cut_off
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 ELSEWHERE = "127.0.0.9"
 FLOOD = ("wan-router", "flood")
 REFUSED = ("wan-router", "refused")

@@ -8,6 +8,8 @@ from discoagent.errors import FilterError, InvalidRequest
 from discoagent.model.filters import DEPTH_MAX, FIELDS, LENGTH_MAX, parse
 from discoagent.model.instance import Instance, Json, Lifetime, Owner
 
+pytestmark = pytest.mark.thorough
+
 WEB = Instance(
     service="web",
     id="web-8080",

@@ -4,6 +4,8 @@ import asyncio
 import signal
 from contextlib import AsyncExitStack
 
+import pytest
+
 from discoagent.adapters.phoenix import PresenceApp
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco, Spec
@@ -16,6 +18,8 @@ from tests.adapters.presence_app import agent, app, authorize, disco  # noqa: F4
 from tests.agent.harness import scratch_directory, start_agent
 from tests.phoenix.sockets import OK, connected
 from tests.waiting import DEADLINE, until
+
+pytestmark = pytest.mark.thorough
 
 # ruff: noqa: F811 - fixtures
 
@@ -40,6 +44,7 @@ async def test_a_pause_delays_neither_a_state_nor_a_join_before_a_message(agent,
             assert set(watcher.shown("paused")) == {"a", "b"}
 
 
+@pytest.mark.quick
 async def test_a_mass_leave_is_one_diff_for_each_room(app, monkeypatch):
     async def one_by_one(client, tracks):
         """Let each event arrive separately, as it does from a slow agent."""

@@ -14,6 +14,8 @@ from tests.phoenix.rooms import TOGGLE, UPDATE, Room
 from tests.phoenix.sockets import OK, connected
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 
@@ -23,6 +25,7 @@ class Recorder:
         self.send = self.frames.append
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "payload", [{}, {"count_only": False}, {"config": {"presence": {"enabled": True}}}]
 )

@@ -19,6 +19,8 @@ from tests.phoenix.rooms import CHANGES, LARGE, TOGGLE, UPDATE, Room, Viewer
 from tests.phoenix.sockets import connected
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 # ruff: noqa: F811 - fixtures
 
 OTHER_TAB = ("a2", "toggle")
@@ -79,6 +81,7 @@ async def test_a_period_restarts_when_the_agent_is_back():
     assert not room.first.shown
 
 
+@pytest.mark.quick
 async def test_a_killed_owner_a_reload_and_a_move_never_remove_the_key(agent, disco):
     async with (
         AsyncDisco(agent.socket, timeout=DEADLINE) as one,

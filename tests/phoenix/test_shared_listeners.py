@@ -18,6 +18,8 @@ from tests.doors.presence import presence_socket
 from tests.phoenix.sockets import OK, connected, error
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 REFUSED = Refused("uid 33 may not listen", kind="policy", field="topics")
 
 
@@ -94,6 +96,7 @@ async def test_after_a_reload_the_door_refuses_new_joins_and_keeps_its_channels(
                 assert new.messages() == [("open", {})]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("refusal", "reply"),
     [(REFUSED, error("policy")), (InvalidRequest("too many", kind="limit", field="topics"), OK)],

@@ -17,6 +17,8 @@ from tests.agent.programs import short_tcp_info
 from tests.agent.users import as_user
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 SO_SNDTIMEO_NEW = 67
 NESTED_FRAMES = """
 import msgpack

@@ -9,6 +9,8 @@ import pytest
 from tests.house.project import PACKAGE, ROOT
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 EACH_SYSTEM = pytest.mark.parametrize("platform", ["darwin", "win32"])
 
 

@@ -17,6 +17,8 @@ from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 JOIN = [
     "exec=true --token s3cret-argument",
     " exec = 'true'\ts3cret-spaced",

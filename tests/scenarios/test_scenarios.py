@@ -6,6 +6,8 @@ import pytest
 
 from tests.scenarios.player import COMMAND, OUTPUT, SCENARIOS, played
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=[path.stem for path in SCENARIOS])
 def test_a_scenario(path: Path) -> None:

@@ -13,6 +13,8 @@ from tests.releases.known import ROOT
 from tests.security import readers
 from tests.security.planted import MEMBER, OUTSIDER, Planted
 
+pytestmark = pytest.mark.thorough
+
 OF_THE_GROUP = {f"s3cret-group-{it}" for it in ("topic", "key", "meta", "event", "payload")}
 
 
@@ -26,6 +28,7 @@ def beyond_the_group(secrets):
     return {it for it in secrets if not it.startswith("s3cret-group")}
 
 
+@pytest.mark.quick
 def test_each_door_operation_and_command_is_listed():
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["scripts"]
 

@@ -8,6 +8,8 @@ from discoagent.core.effects import NodeState
 from discoagent.sim import Profile, World
 from tests.sim.worlds import everywhere, state, three, told
 
+pytestmark = pytest.mark.thorough
+
 
 def test_an_idle_host_that_gets_another_address() -> None:
     """Its peers cannot reach it, and it sends next to nothing: it learns of that within seconds."""

@@ -12,6 +12,8 @@ from discoagent.sim.profile import BUSY, PATIENT, UNHURRIED, Knobs
 from tests.sim.worlds import clock, many
 from tests.soak import first_and_last
 
+pytestmark = pytest.mark.thorough
+
 STEP = 0.1
 TIMINGS = {"default": PATIENT, "slow": UNHURRIED, "fast": Timing(heartbeat_interval=0.3)}
 

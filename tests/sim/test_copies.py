@@ -11,6 +11,8 @@ from discoagent.sim import Knobs, Profile, Restore, World
 from discoagent.sim.model import members_of
 from tests.sim.worlds import Interference, everywhere, state, three, told
 
+pytestmark = pytest.mark.thorough
+
 
 def show_only(world: World, node: str, *entries: str) -> None:
     """Demand that the other nodes show exactly these entries of a node within ten seconds."""

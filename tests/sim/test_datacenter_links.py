@@ -12,6 +12,8 @@ from discoagent.sim.datacenters.checks import CHANGE_WITHIN, RECOVERY
 from discoagent.sim.datacenters.profile import Busy, WanProfile
 from discoagent.sim.datacenters.world import Datacenters
 
+pytestmark = pytest.mark.thorough
+
 LARGE = 350_000  # bytes, as 2,000 instances have
 PAIRS = 4  # of gateways
 STEP = 0.01

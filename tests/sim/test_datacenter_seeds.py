@@ -15,6 +15,8 @@ from discoagent.sim.datacenters.profile import BUSY_SEEDS, FAR_SEEDS, Failing, W
 from discoagent.sim.datacenters.world import Datacenters
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 REPLAYED = """
 from discoagent.sim.datacenters.chaos import Failing, run_seed
 print(run_seed(1, Failing.ALL).digest)

@@ -22,6 +22,8 @@ from discoagent.sim.profile import BRISK, changed
 from discoagent.sim.timeline import event_in_words
 from tests.sim.worlds import ALWAYS, Interference, is_push
 
+pytestmark = pytest.mark.thorough
+
 BOTH = ["web/w1@a", "web/w2@b"]
 
 

@@ -9,6 +9,8 @@ from discoagent.sim.chaos import run_seed
 from discoagent.sim.profile import FAR
 from tests.sim.worlds import no_event_within, told
 
+pytestmark = pytest.mark.thorough
+
 
 def far_cluster(round_trip, names="ab", seed=1):
     """Return agents with one service each, whose messages wait for the handshakes."""

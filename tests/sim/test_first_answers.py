@@ -11,6 +11,8 @@ from discoagent.sim.datacenters.checks import RECOVERY
 from discoagent.sim.datacenters.profile import WanProfile
 from discoagent.sim.datacenters.world import Datacenters
 
+pytestmark = pytest.mark.thorough
+
 REACHED = 2, [("west", "reachable", 2, None)]
 
 

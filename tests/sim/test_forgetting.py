@@ -19,6 +19,8 @@ from tests.sim.worlds import (
     told,
 )
 
+pytestmark = pytest.mark.thorough
+
 FORGETFUL = Timing(restart_grace=6.0, forget_after=12.0)
 
 

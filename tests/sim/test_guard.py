@@ -12,6 +12,8 @@ from discoagent.core.timing import TICK, Timing
 from discoagent.sim import Profile, World
 from tests.sim.worlds import three, told
 
+pytestmark = pytest.mark.thorough
+
 GRACE = 15.0
 NAMES = "abcdef"
 

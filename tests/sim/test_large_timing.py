@@ -17,6 +17,8 @@ from discoagent.sim.profile import PATIENT, UNHURRIED
 from discoagent.sim.world import Restore
 from tests.sim.worlds import many
 
+pytestmark = pytest.mark.thorough
+
 LIMITS_RAISED = replace(UNHURRIED, heartbeat_interval=PATIENT.heartbeat_interval)
 
 

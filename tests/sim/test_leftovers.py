@@ -12,6 +12,8 @@ from discoagent.sim import Profile
 from discoagent.sim.chaos import run_seed
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 
 def with_tiny_slices(seed: int) -> Profile:
     profile = Profile.swarm(seed)

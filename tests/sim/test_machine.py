@@ -1,5 +1,6 @@
 """The world's verbs in any order, few and small: what fails is shrunk to the shortest story."""
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
@@ -10,6 +11,8 @@ from discoagent.core.timing import Timing
 from discoagent.sim import Knobs, Profile, Restore, World
 from discoagent.sim.host import Host
 from tests.sim.worlds import Interference
+
+pytestmark = pytest.mark.thorough
 
 NAMES = "abcd"
 BRISK = Timing(restart_grace=7.0, forget_after=25.0)

@@ -12,6 +12,8 @@ from discoagent.sim.checks import agreement
 from discoagent.sim.processor import Processor, Thread
 from tests.sim.worlds import many
 
+pytestmark = pytest.mark.thorough
+
 FULL_SIZE = 60  # agents on the core with which the costs were measured
 SMALL = 15
 WINDOW = 5  # seconds over which the load is measured

@@ -1,8 +1,12 @@
 """Stories of repair: deltas that are lost, late or overtaken, and scans of a busy owner."""
 
+import pytest
+
 from discoagent.core.messages import DigestReply, Hello
 from discoagent.sim import Knobs, Profile, World
 from tests.sim.worlds import ALWAYS, Interference, clock, is_chunk, is_push, state, three, told
+
+pytestmark = pytest.mark.thorough
 
 # A request brings one chunk with a page of five entries: a scan takes many.
 PAGED = Knobs(ring_steps=2, chunk_entries=5, chunks=1, chunk_bytes=600)

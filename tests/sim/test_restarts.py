@@ -1,9 +1,13 @@
 """Stories of restarts: the handover from one incarnation to the next."""
 
+import pytest
+
 from discoagent.core.effects import NodeState
 from discoagent.sim import Knobs, Profile, Restore, World
 from discoagent.sim.profile import SHORT_GRACE
 from tests.sim.worlds import clock, state, three, told
+
+pytestmark = pytest.mark.thorough
 
 
 def numbers(world: World, names: str) -> list[int]:

@@ -21,6 +21,8 @@ from discoagent.sim.profile import PATIENT, Profile
 from discoagent.sim.timeline import in_words
 from tests.core.vocabulary import A
 
+pytestmark = pytest.mark.thorough
+
 LAST = Page(A, 2, 9, {}, ())
 
 
@@ -29,6 +31,7 @@ def lines(capsys: pytest.CaptureFixture[str]) -> list[str]:
     return capsys.readouterr().out.splitlines()
 
 
+@pytest.mark.quick
 def test_one_world_with_its_log(capsys: pytest.CaptureFixture[str]) -> None:
     """The same seed, the same log, to the last step."""
     logs = []

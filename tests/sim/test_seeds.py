@@ -13,6 +13,8 @@ from discoagent.core.messages import Envelope, Heartbeat
 from discoagent.sim.chaos import run_seed
 from discoagent.sim.profile import CROWDS, Profile
 
+pytestmark = pytest.mark.thorough
+
 SEEDS = 5  # thousands more are in test_soak.py
 AT_ONCE = 5
 RARE = (378, 774, 1_237, 1_799, 2_169, 2_321, 5_448, 7_011, 7_148, 10_093, 20_105, 30_224, 40_318)

@@ -10,6 +10,8 @@ from discoagent.sim.chaos import run_seed
 from tests.sim.worlds import three, told
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 
 def with_short_rings(seed: int) -> Profile:
     """Return the seed's own world, but with loss, cuts, restarts and a tiny bound."""

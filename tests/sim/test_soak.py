@@ -11,6 +11,8 @@ from tests.sim.survey import WORLDS, noticed
 from tests.sim.test_silence import cut_off
 from tests.sim.worlds import many, no_event_within
 
+pytestmark = pytest.mark.thorough
+
 DAY = 24 * 3_600.0
 
 

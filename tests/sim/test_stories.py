@@ -1,9 +1,13 @@
 """Aimed worlds: each repeats a fault that once broke a draft of the protocol."""
 
+import pytest
+
 from discoagent.core.effects import EventKind
 from discoagent.core.timing import Timing
 from discoagent.sim import Profile, Restore, World
 from tests.sim.worlds import three
+
+pytestmark = pytest.mark.thorough
 
 
 def test_a_restart_is_no_event() -> None:

@@ -10,6 +10,8 @@ from discoagent.sim.world import World
 from tests.sim.worlds import drop_for
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 
 def cluster(**profile):
     world = World(0, Profile(rules=1.0, **profile))

@@ -15,6 +15,8 @@ from discoagent.sim.world import World
 from tests.sim.worlds import drop_for
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 LONG = 1_000.0  # seconds of a maintenance that outlasts the story
 
 
@@ -37,6 +39,7 @@ def out(world):
     return "".join(name for name, host in world.hosts.items() if host.taken_out)
 
 
+@pytest.mark.quick
 def test_of_two_simultaneous_attempts_the_lower_name_wins():
     world = cluster()
 

@@ -13,6 +13,8 @@ from discoagent.wire import codec
 from discoagent.wire.fields import Reader, WireError
 from tests.sim.worlds import everywhere, three
 
+pytestmark = pytest.mark.thorough
+
 A = ReplicaId("a", 1)
 HELLO = Hello(1, "sim", "a:1", (1, 1), (), 1)
 HEARTBEAT = Heartbeat(1, 1, 1, 1, 1, 1, 1)

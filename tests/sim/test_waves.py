@@ -14,6 +14,8 @@ from discoagent.sim.checks import agreement
 from tests.sim.worlds import many, state
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 SIZE = 24
 CHARGED = Profile(charged=True)  # other worlds do not report new connections
 

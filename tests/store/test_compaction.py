@@ -7,6 +7,8 @@ import pytest
 from discoagent.store import database
 from tests.store.stores import PATIENCE, begun, opened, row, table
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize(("extra", "sizes"), [(50_000, [20, 30, 40, 10]), (10, [20, 30, 10, 20])])
 def test_an_entry_may_have_three_obsolete_rows_up_to_a_limit(tmp_path, monkeypatch, extra, sizes):

@@ -13,6 +13,8 @@ from discoagent.store.rows import StoredIncarnation
 from tests.store.stores import after_a_kill, begun, events, opened, retry, row
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 FULL = sqlite3.OperationalError("database or disk is full")
 FULL.sqlite_errorcode = sqlite3.SQLITE_FULL
 

@@ -13,6 +13,8 @@ from discoagent.store.store import BATCH_BYTES_MAX, ROW_BYTES
 from tests.store.stores import PATIENCE, begun
 from tests.store.writer import logged
 
+pytestmark = pytest.mark.thorough
+
 META = Entry(Kind.PRESENCE, "room", "1", b"owner", b"body")
 NODES = st.sampled_from("abc")
 MOVES = st.none() | st.dictionaries(NODES, st.none() | st.tuples(st.just(1), st.integers(0, 9)))
@@ -63,6 +65,7 @@ def test_small_thinned_chunks_are_merged_without_loss(tmp_path, monkeypatch, per
         assert store.events_after(1, 0, metas=True) is None
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("metas", [True, False])
 def test_only_stored_events_make_a_batch_urgent(tmp_path, metas):
     events = [event(n + 1, meta=True) for n in range(BATCH_BYTES_MAX // ROW_BYTES)]

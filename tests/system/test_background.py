@@ -15,6 +15,8 @@ from tests.doors.tls_door import TlsDoor
 from tests.processes import INTERNAL_ERROR
 from tests.waiting import DEADLINE, until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 FAILING_JOB = "tests.agent.programs.failing_job"
 FLAGS = {"join": ["--join", "exec=true"], "door": ["--dns", "127.0.0.1:0"]}
 
@@ -33,6 +35,7 @@ def assert_fails(process, *, is_logged=True):
     assert ("MemoryError: on purpose" in process.lines) == is_logged
 
 
+@pytest.mark.quick("checkpoint")
 @pytest.mark.parametrize("job", ["checkpoint", "join", "door", "checkpoint-unlogged"])
 def test_a_failed_job_ends_the_agent(directory, job):
     flags = FLAGS.get(job, ())

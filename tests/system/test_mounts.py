@@ -12,7 +12,7 @@ from tests.ports import free_port
 from tests.processes import Running, agent, clean_environment
 from tests.waiting import DEADLINE
 
-pytestmark = pytest.mark.root("CAP_DAC_READ_SEARCH")
+pytestmark = [pytest.mark.thorough, pytest.mark.root("CAP_DAC_READ_SEARCH")]
 
 TRUST = {"DISCO_TRUST_MOUNTS": "1"}
 MODES = {"run": 0o777, "state": 0o777, "key": 0o444, "agent.d": 0o777, "services.d": 0o777}
@@ -63,6 +63,7 @@ def refusal(argv, environ):
     return done.stderr
 
 
+@pytest.mark.quick
 def test_modes_and_owners_cause_no_refusal_and_no_warning(files):
     (files / "token").write_text("t" * 32)
     for name, mode in (MODES | {"token": 0o444}).items():

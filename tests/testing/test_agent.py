@@ -15,7 +15,10 @@ from discoagent import AgentUnavailable, Disco, DiscoError
 from discoagent.syscalls import pidfd_open
 from discoagent.testing import Agent
 
+pytestmark = pytest.mark.thorough
 
+
+@pytest.mark.quick
 @pytest.mark.usefixtures("patient_clients")
 def test_it_is_ready_empty_and_ignores_the_settings_of_the_host(monkeypatch):
     monkeypatch.setenv("DISCOAGENT_LABELS", "zone=a")

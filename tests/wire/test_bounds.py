@@ -37,6 +37,8 @@ from discoagent.wire.codec import decode, encode
 from discoagent.wire.fields import WireError
 from tests.wire.specimens import SENDER
 
+pytestmark = pytest.mark.thorough
+
 HELLO = Hello(1, "prod", "10.0.0.5:7800", (1, 1))
 SERVICE = Entry(Kind.SERVICE, "web", "web-1", b"12345678", b"")
 SHORTEST = Entry(Kind.SERVICE, "s", "i", b"", b"")

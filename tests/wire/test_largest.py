@@ -18,6 +18,8 @@ from discoagent.wire.codec import decode, encode
 from tests.core.cluster import Cluster, nothing_is_lost
 from tests.core.vocabulary import REGISTERED, entry
 
+pytestmark = pytest.mark.thorough
+
 MANY = 3_000  # of the longest actors are three times as much as a message holds
 
 

@@ -27,6 +27,8 @@ from tests.wire.strategies import (
     senders,
 )
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize("kind", BY_KIND, ids=lambda kind: kind.__name__)
 @given(data=st.data(), sender=senders, extensions=extension_maps)

@@ -16,6 +16,8 @@ from tests.agent.keyed import KeyedCluster
 from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 MIB = 1024  # in the kilobytes of the harness
 
 

@@ -12,6 +12,8 @@ from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 def told(messages, count):
     found = [messages.poll(DEADLINE) for _ in range(count)]
@@ -38,6 +40,7 @@ def test_a_message_right_after_listen_is_never_lost(rounds):
         assert f'discoagent_broadcast_total{{what="sent"}} {2 * rounds}\n' in a.metrics()
 
 
+@pytest.mark.quick
 def test_a_stop_a_reload_and_a_leave_are_not_missed_but_a_crash_is():
     with (
         Cluster("b", "a", settings=STEADY) as cluster,

@@ -28,6 +28,8 @@ from tests.phoenix.sockets import connected
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, until, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @contextmanager
 def counting(agent, rate=100):
@@ -140,6 +142,7 @@ def heard_over_restarts(ways, endings):
 EVERY_WAY = (by_threads, by_tasks, by_discoctl, by_http, by_browser)
 
 
+@pytest.mark.quick
 def test_a_clean_restart_loses_nothing():
     sent, heard = heard_over_restarts(EVERY_WAY[:2], [signal.SIGTERM])
     assert heard == dict.fromkeys(heard, sent)

@@ -14,6 +14,8 @@ from tests.agent.events.token_world import meta, quiet, three
 from tests.core.vocabulary import DEREGISTERED, entry
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 PEERS = "bcd"
 KEPT = 20
 ROOM = frozenset({"room"})
@@ -58,6 +60,7 @@ def test_the_allowance_admits_its_rate_and_nothing_of_a_higher_one():
     assert allowance.spend(10, 1_001)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("killed", [False, True])
 def test_only_a_clean_stop_stores_the_events_in_memory(world, killed):
     crowd(world, 2 * KEPT)

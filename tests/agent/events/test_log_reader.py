@@ -26,6 +26,8 @@ from tests.core.vocabulary import entry
 from tests.soak import in_soak
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 ALL = Wanted()
 DAY = 86_400.0
 

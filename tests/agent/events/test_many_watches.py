@@ -19,7 +19,7 @@ from tests.agent.local_world import in_world
 from tests.core.vocabulary import calls_of, entry
 from tests.waiting import DEADLINE
 
-pytestmark = pytest.mark.usefixtures("patience")
+pytestmark = [pytest.mark.thorough, pytest.mark.usefixtures("patience")]
 
 
 @pytest.fixture(autouse=True)

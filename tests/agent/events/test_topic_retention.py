@@ -21,6 +21,8 @@ from tests.agent.harness import Cluster
 from tests.agent.restarting import NO_CLIENT_AWAITED
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 CROWD = [f"user-{number}" for number in range(3 * STORED_PRESENCE_BURST)]
 
 
@@ -30,6 +32,7 @@ def cluster():
         yield running
 
 
+@pytest.mark.quick
 def test_a_token_resumes_exactly_across_clean_restarts(cluster):
     visit(cluster.start("a", program=RARE_COMMITS))
     _, token = watch_topic(cluster["a"])

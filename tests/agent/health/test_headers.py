@@ -20,6 +20,8 @@ from tests.agent.harness import own_loopback, scratch_directory, start_agent
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 SECRET = "s3cret"
 BASIC = b64encode(f"ann:{SECRET}".encode()).decode()
 SERVICE_FILE = """

@@ -18,6 +18,8 @@ from tests.ports import free_port
 from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 NAMED, UNVERIFIED = {"tls_server_name": "shop.example"}, {"tls_skip_verify": True}
 SERVICE_FILE = """
 [[service]]
@@ -126,6 +128,7 @@ def test_every_way_to_register_and_a_restart(monkeypatch):
                 disco.close()  # while there is an agent to deregister at
 
 
+@pytest.mark.quick
 def test_an_agent_that_starts_as_on_a_host(monkeypatch):
     """Not by fork, so it has only the modules that it imports itself, in its own order."""
     monkeypatch.setenv("SSL_CERT_FILE", str(PRIVATE_CA))

@@ -18,6 +18,8 @@ from tests.agent.health.test_http_check import asked
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 BODY = '{"s3cret":"größe/1",\r\n"b":2}'
 SERVICE_FILE = """
 [[service]]

@@ -6,6 +6,8 @@ from discoagent.agent.host import credentials
 from discoagent.model.instance import Body
 from tests.agent.virtual.agents import virtual_hosts
 
+pytestmark = pytest.mark.thorough
+
 HOUR = 3600
 
 

@@ -16,9 +16,12 @@ from tests.agent.local_world import ME, ROOT, STRANGER, in_world
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 ASKERS = {"user": ME, "container": STRANGER, "root in a container": ROOT}
 
 
+@pytest.mark.quick
 def test_the_request_names_localhost_and_has_the_password():
     requests = []
 

@@ -19,6 +19,8 @@ from tests.agent.host.puppet import puppet
 from tests.agent.local_world import in_world, refusal
 from tests.agent.users import as_user
 
+pytestmark = pytest.mark.thorough
+
 BOX = ["unshare", "--pid", "--mount-proc", "--kill-child"]
 PLACES = {
     "root": (BOX, [], NOBODY),
@@ -175,6 +177,7 @@ def test_a_restart_keeps_the_user_the_process_and_the_wrapper():
             assert removal(events) == ("own", "exit")
 
 
+@pytest.mark.quick
 def test_a_pid_that_is_reused_while_its_connection_is_open():
     async def story(world):
         pid = os.getpid()

@@ -20,6 +20,8 @@ from tests.agent.programs import tells_objects
 from tests.cli.ctl import ctl
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 HASTY = "tests.agent.programs.hasty_join"
 IMPATIENT = "tests.agent.programs.impatient_join"
 NEVER_ALONE = "tests.agent.programs.never_alone"
@@ -58,6 +60,7 @@ def warnings(agent):
     return [it for it in agent.lines if "warning: " in it and all(text not in it for text in busy)]
 
 
+@pytest.mark.quick
 def test_it_joins_the_printed_host_and_says_so(directory):
     with start_agent(directory, "a") as a:
         entry = script(directory, f'echo "{a.bind}"; echo "$1" > {directory}/argument')

@@ -21,6 +21,8 @@ from tests.agent.harness import PATIENT, AgentProcess, Raw, scratch_directory, s
 from tests.agent.insider import Insider
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(scope="module")
 def directory() -> Iterator[Path]:
@@ -48,6 +50,7 @@ def lists(asker: Raw, *ids: str) -> bool:
     return {it.id for it in asker.list()} == set(ids)
 
 
+@pytest.mark.quick
 def test_agents_with_and_without_the_key(directory: Path) -> None:
     """Agents with another key or without one get nothing; both ends and `doctor` name the cause."""
     first, second = (fingerprint(directory / name) for name in ("first", "second"))

@@ -16,6 +16,8 @@ from discoagent.model.cluster_key import ClusterKey
 from tests.agent.keys.test_key_choice import K0, K1, K2, Hosts
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 OTHER = ClusterKey(b"p" * 32)
 
 
@@ -74,6 +76,7 @@ def host(tmp_path):
 both_ways = pytest.mark.parametrize("change", [Host.restart, Host.reload])
 
 
+@pytest.mark.quick
 @both_ways
 @pytest.mark.parametrize("file", [(OTHER,), ()], ids=["another key", "no key"])
 def test_installed_keys_do_not_move(host, change, file):

@@ -18,6 +18,8 @@ from tests.agent.programs import early_stalls
 from tests.agent.restarting import NO_CLIENT_AWAITED, Witness, mark, told
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 SETTINGS = NO_CLIENT_AWAITED | {"timing.restart_grace": "10m"}
 REFUSED, STORED = "refused by a: node b", "node.key has the node key in use"
 

@@ -9,6 +9,8 @@ import pytest
 from discoagent.errors import InvalidRequest
 from tests.agent.harness import AgentProcess, Raw
 
+pytestmark = pytest.mark.thorough
+
 LONG = "x" * 129
 Case = tuple[str, dict[str, Any], str, str]
 

@@ -16,6 +16,8 @@ from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.agent.programs.few_files import FILES
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 CONNECTIONS = 330
 FREE_FILES = 8  # enough for registrations
 

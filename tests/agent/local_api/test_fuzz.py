@@ -12,6 +12,8 @@ import pytest
 
 from tests.agent.harness import AgentProcess, Raw
 
+pytestmark = pytest.mark.thorough
+
 FRAMES = 10_000
 FRAMES_OF_A_SOAK = 100_000
 GROWTH_KB_MAX = 8 * 1024

@@ -21,6 +21,8 @@ from tests.agent.local_world import a_process
 from tests.agent.programs.small_batches import ROOM
 from tests.agent.users import as_user
 
+pytestmark = pytest.mark.thorough
+
 
 def test_hello_and_status(agent: AgentProcess, asker: Raw) -> None:
     """The identity of the agent."""

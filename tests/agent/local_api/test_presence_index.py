@@ -17,6 +17,8 @@ from tests.agent.local_world import in_world
 from tests.agent.metas import track_many
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 KEYS = [*map(str, range(10)), "zoë", "k" * 128]
 
 
@@ -38,6 +40,7 @@ def small_topics(monkeypatch):
     monkeypatch.setattr(presence_index, "PART_ENTRIES", 12)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("seed", range(5))
 def test_changes_while_the_index_is_built(small_topics, seed):
     async def story(world):
@@ -78,6 +81,7 @@ def test_only_a_large_topic_in_use_keeps_its_index(small_topics, monkeypatch):
     in_world(story)
 
 
+@pytest.mark.quick
 async def test_the_first_request_of_a_client_gets_only_its_key(monkeypatch):
     with (
         Cluster("a") as cluster,

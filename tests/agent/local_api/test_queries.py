@@ -25,6 +25,8 @@ from tests.agent.local_world import World, in_world, turn
 from tests.core.vocabulary import calls_of
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 def test_a_list_is_of_what_the_filter_wants(asker: Raw) -> None:
     """Together with all other conditions; overlays and rows are as without it."""

@@ -15,6 +15,8 @@ from discoagent.system import accounts
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.machines.probes import own_group
 
+pytestmark = pytest.mark.thorough
+
 
 def test_a_second_agent_on_the_same_path(agent: AgentProcess) -> None:
     """Exit 6, one sentence that names the first; the first is not disturbed."""

@@ -2,7 +2,11 @@
 
 import random
 
+import pytest
+
 from tests.agent.harness import Cluster
+
+pytestmark = pytest.mark.thorough
 
 NAMES = ("web", "Web", "WEB", "db", "Db", "other")
 

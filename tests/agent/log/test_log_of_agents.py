@@ -17,6 +17,8 @@ from tests.agent.harness import DAEMON, AgentProcess, Raw, scratch_directory, st
 from tests.processes import isolated
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 SECRET = "only-for-friends"
 FRAMES = 1_500
 

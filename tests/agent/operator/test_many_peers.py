@@ -14,6 +14,8 @@ from tests.agent.harness import Cluster
 from tests.agent.insider import ANY_USER, Insider
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.timeout(600)  # 100 handshakes in a row
 def test_a_dead_host_beside_100_nodes_that_have_left():

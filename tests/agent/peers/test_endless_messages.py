@@ -17,6 +17,8 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.mesh.peers import greet, part, raw
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 MIB = 2**20
 ROOM = 512 * MIB  # of address space, beyond what the idle agent has
 KEY = ClusterKey(b"k" * 32)

@@ -13,6 +13,8 @@ from tests.agent.keys.test_rotation import NEW, OLD, change
 from tests.agent.peers.test_known_peers import wait_until_stored
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 NAMED, UNNAMED = (refused_inbound(host, WRONG_KEY, NEW) for host in ("10.0.0.2", None))
 HARMLESS = "that is harmless unless it goes on trying"
 
@@ -69,6 +71,7 @@ def play(events, keys=(NEW, OLD)):
     return driver.greeted
 
 
+@pytest.mark.quick
 def test_a_single_attempt_is_logged(caplog):
     assert play("unnamed", keys=(NEW,)) == []
 

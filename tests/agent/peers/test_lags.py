@@ -13,6 +13,8 @@ from discoagent.system import troubles
 from discoagent.wire import codec
 from tests.sim.worlds import is_heartbeat, three
 
+pytestmark = pytest.mark.thorough
+
 NARROW = 100.0  # bytes a second; b changes more than that
 
 
@@ -65,6 +67,7 @@ def found():
     return [int(re.search(r"(\d+) s behind", text)[1]) for text in texts]
 
 
+@pytest.mark.quick
 def test_a_lag_is_reported_until_it_ends(mesh, caplog):
     assert mesh.run_until_reported() > LAG_SECONDS
     (line,) = caplog.messages

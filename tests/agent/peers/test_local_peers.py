@@ -15,6 +15,8 @@ from tests.house.project import ROOT
 from tests.processes import clean_environment
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 OTHER_USER = "tests.agent.programs.other_user"
 NO_SOCK_DIAG = "tests.agent.programs.no_sock_diag"
 DISCOCTL = [sys.executable, "-m", "discoagent.cli"]

@@ -2,10 +2,14 @@
 
 from itertools import islice
 
+import pytest
+
 from discoagent.client import Disco
 from discoagent.core.index import REMOVAL_SLICE
 from tests.agent.harness import Cluster
 from tests.waiting import DEADLINE
+
+pytestmark = pytest.mark.thorough
 
 METAS = 3 * REMOVAL_SLICE
 

@@ -16,6 +16,8 @@ from tests.agent.peers.hostile import HostilePeer
 from tests.waiting import wait_until
 from tests.wire.specimens import SPECIMENS
 
+pytestmark = pytest.mark.thorough
+
 A_LIFE = 100  # messages of each incarnation to the ROUTER
 A_CROWD = 2_000  # heartbeats that it publishes at once
 GROWTH_KB_MAX = 8 * 1024

@@ -3,8 +3,12 @@
 import shutil
 import signal
 
+import pytest
+
 from tests.agent.harness import Cluster
 from tests.waiting import wait_until
+
+pytestmark = pytest.mark.thorough
 
 LOGGING = "tests.agent.programs.logs_screenings"
 

@@ -13,6 +13,8 @@ from tests.cli.ctl import ARGV, environment
 from tests.processes import Running
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 LEASE = {"service": "shop", "id": "one", "lifetime": ["lease", 3_600_000], "meta": FOR_ANOTHER}
 DAY_MS = 24 * 3_600_000
 

@@ -18,6 +18,8 @@ from discoagent.store.rows import StoredIncarnation
 from tests.agent.harness import scratch_directory
 from tests.agent.recovery.test_renaming import listed, running
 
+pytestmark = pytest.mark.thorough
+
 PERMANENT, RANDOM, SET = "0", "1", "3"
 
 

@@ -5,6 +5,8 @@ import pytest
 from tests.agent.recovery.starts import NAMES, NODE, Host, found_by, random_starts, value_of
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 STARTS, MACHINE = 40, 7
 
 

@@ -23,6 +23,8 @@ from tests.agent.harness import Cluster
 from tests.agent.restarting import NO_CLIENT_AWAITED, NODES, SIGNALS, Witness, mark, restarted, told
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:

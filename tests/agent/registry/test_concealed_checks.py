@@ -19,6 +19,8 @@ from tests.agent.local_world import in_world, refusal
 from tests.agent.users import OWNER, STRANGER, as_user
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 STATIC = ["static"]
 URL = "http://127.0.0.1:1/health"
 QUERY = Check.http(f"{URL}?token=s3cret", header={"X-Key": "key"}, id="query")
@@ -54,6 +56,7 @@ def everything(raw):
     return repr(answers)
 
 
+@pytest.mark.quick
 def test_only_the_own_host_has_the_whole_checks():
     passes = Check.exec(["test", "s3cret", "=", "s3cret"], id="passes")
     mistaken = Check.exec(["PGPASSWORD=s3cret", "pg_isready"], initial="passing")

@@ -14,6 +14,8 @@ from tests.agent.local_world import a_process, end, in_world
 from tests.agent.metas import track_many
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def small_slices(monkeypatch):
@@ -38,6 +40,7 @@ async def push_until(world, events):
             await asyncio.sleep(0)
 
 
+@pytest.mark.quick
 def test_a_successor_keeps_a_meta_whose_removal_was_queued(small_slices):
     async def story(world):
         with a_process() as process:

@@ -8,6 +8,8 @@ from discoagent.agent.health.checker import Checker
 from tests.agent.harness import scratch_directory
 from tests.doors.door import Host
 
+pytestmark = pytest.mark.thorough
+
 BAD = "\udce9"
 COMMON = {"name": "a name", "notes": "a note"}
 PROBES = [

@@ -11,6 +11,8 @@ from tests.agent.programs import tells_objects
 from tests.agent.sites import Sites
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 STATIC = {"lifetime": ["static"]}
 
 

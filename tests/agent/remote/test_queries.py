@@ -8,6 +8,8 @@ from tests.agent.harness import PATIENT
 from tests.agent.sites import Sites
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 STATIC = {"lifetime": ["static"]}
 
 
@@ -35,6 +37,7 @@ def names(instances):
     return [it.name for it in instances]
 
 
+@pytest.mark.quick
 def test_a_remote_instance_is_the_owners_with_its_datacenter(east, west):
     made = west.register("web", port=80, tags=["v2"], meta={"k": "v"}, **STATIC)
     here = east.register("web", port=81, **STATIC)
@@ -54,6 +57,7 @@ def test_a_remote_instance_is_the_owners_with_its_datacenter(east, west):
     assert quality.keys() == {"partial", "datacenter", "age_ms"}
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("node", ["a", "g1"])
 def test_a_watch_has_each_change_with_its_cause(sites, west, node):
     service = f"api-{node}"
@@ -131,6 +135,7 @@ def listed_or_none(asker, service):
     return asker.list(service, dc="west") if status == 0 else None
 
 
+@pytest.mark.quick
 def test_failover_takes_the_local_instances_while_there_are_usable_ones(east, west):
     west.register("api-db", port=1, **STATIC)
     east.register("api-db", port=2, **STATIC)

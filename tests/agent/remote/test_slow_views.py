@@ -15,6 +15,8 @@ from discoagent.sim.datacenters.checks import RECOVERY
 from discoagent.sim.datacenters.profile import WanProfile
 from discoagent.sim.datacenters.world import Datacenters
 
+pytestmark = pytest.mark.thorough
+
 
 class SimulatedDriver:
     """The driver of east/a. The service `web` of west needs over a minute to arrive."""

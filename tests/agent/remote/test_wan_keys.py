@@ -11,6 +11,8 @@ from tests.agent.sites import Sites
 from tests.processes import CHECK_CONFIG, agent, clean_environment
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(scope="module")
 def sites():

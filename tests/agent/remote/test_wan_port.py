@@ -19,6 +19,8 @@ from tests.agent.sites import Sites
 from tests.mesh.gateways import OTHER_KEY, asker, has_ended, mock_gateway
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 MIB = bytes(2**20)
 PEAK_KB_MAX = 200 * 1024  # an idle gateway has 35 MB
 ELSEWHERE = "127.0.0.9"

@@ -19,6 +19,8 @@ from tests.agent.programs.rare_commits import EVENTS_KEPT
 from tests.agent.restarting import NO_CLIENT_AWAITED, mark, told
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 def delays(pace, now, count):
     found = []
@@ -29,6 +31,7 @@ def delays(pace, now, count):
     return found
 
 
+@pytest.mark.quick
 def test_a_burst_is_prompt_after_each_quiet_time():
     pace = CommitPace()
     for now in (0.0, 1_000.0):
@@ -54,6 +57,7 @@ def cluster():
         yield running
 
 
+@pytest.mark.quick
 def test_a_change_waits_for_its_commit_until_the_stop(cluster):
     time.sleep(5 * WRITE_AFTER)
     assert not is_committed(cluster["a"], "entries", "pending")

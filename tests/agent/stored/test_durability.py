@@ -9,6 +9,8 @@ from tests.agent.harness import AgentProcess, Cluster
 from tests.agent.restarting import Witness, mark, told
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:

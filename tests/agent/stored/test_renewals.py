@@ -7,6 +7,8 @@ from discoagent.agent.local_api.server import ApiServer
 from discoagent.model.instance import Instance
 from discoagent.store.ledger import Ledger
 
+pytestmark = pytest.mark.thorough
+
 HOUR = 3_600
 HEARTBEAT = 1.0
 WAYS = ("renew", "register", "retrack", "retrack with its meta", "track")

@@ -1,5 +1,9 @@
 """What `doctor` says about traffic rules."""
 
+import pytest
+
+pytestmark = pytest.mark.thorough
+
 WEEK_MS = 7 * 86_400_000
 
 

@@ -12,6 +12,8 @@ from discoagent.core.rule_exchange import RuleExchange
 from discoagent.core.traffic import Extent
 from discoagent.model.instance import ServiceEvent
 
+pytestmark = pytest.mark.thorough
+
 YEAR_MS = 365 * 86_400_000
 REPAIR_SECONDS = 30.0  # for the handshake after a split, and a few rounds of repair
 

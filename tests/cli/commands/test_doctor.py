@@ -15,6 +15,8 @@ from tests.cli.agents import Agent
 from tests.cli.ctl import Ask
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 NOBODY = 65_534
 UNHURRIED = "tests.cli.unhurried"
 
@@ -44,6 +46,7 @@ def problems(ask: Ask, socket: str) -> Found:
     return {row["subject"]: (row["text"], row["advice"]) for row in found}
 
 
+@pytest.mark.quick
 def test_a_healthy_agent(ask: Ask, directory: Path) -> None:
     """The exit code is 0, and each subject has one line."""
     with start_agent(directory, program=UNHURRIED) as agent:
@@ -58,6 +61,7 @@ def test_a_healthy_agent(ask: Ask, directory: Path) -> None:
     ]
 
 
+@pytest.mark.quick
 def test_a_healthy_pair(ask: Ask) -> None:
     """Both reach each other, and their clocks agree. Shared agents have refused other tests."""
     with Cluster("a", "b", settings=STEADY, program=UNHURRIED) as pair:

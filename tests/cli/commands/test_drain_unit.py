@@ -14,6 +14,8 @@ from tests.cli.agents import clear
 from tests.cli.ctl import ANSWER_SECONDS
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 SYSTEMCTL = """#!/bin/sh
 cd "${0%/*}"
 [ ! -e broken ] || { echo "Failed to connect to bus" >&2; exit 1; }
@@ -73,6 +75,7 @@ def register(disco, name, pid, **options):
     disco.register(name, id=name, pid=pid, hold=False, **options)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("job", ["stop", "restart"])
 def test_the_instances_of_the_main_process_drain_and_end(ask, disco, pair, systemd, job):
     """A peer's instance has the same pid, and another process has a further one."""

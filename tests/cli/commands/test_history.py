@@ -19,6 +19,8 @@ from tests.cli.ctl import Ask
 from tests.client.stub import GREETING, Reply, Stub
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def there(agent: Agent, ask: Ask, monkeypatch: pytest.MonkeyPatch) -> str:
@@ -34,6 +36,7 @@ def there(agent: Agent, ask: Ask, monkeypatch: pytest.MonkeyPatch) -> str:
     return seen
 
 
+@pytest.mark.quick
 def test_history_of_an_instance(there: str, ask: Ask) -> None:
     """`history` prints events, oldest first; `why` prints the last one as a summary before."""
     answer = ask("history", "web/1")

@@ -10,6 +10,8 @@ from tests.agent.keyed import KEY, KeyedCluster
 from tests.cli.ctl import Answer, Ask
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 OLD, NEW = KEY.fingerprint, ClusterKey(b"n" * 32)
 
 

@@ -1,7 +1,11 @@
 """What the queries and `doctor` say on a host that has lost all its peers."""
 
+import pytest
+
 from tests.agent.harness import Cluster
 from tests.waiting import wait_until
+
+pytestmark = pytest.mark.thorough
 
 REMARK = "all other nodes are down, or this host is cut off"
 NO_GRACE = {"timing.restart_grace": "0s"}

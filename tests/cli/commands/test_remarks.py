@@ -7,6 +7,8 @@ from discoagent.cli import output
 from tests.agent.harness import scratch_directory, start_agent
 from tests.cli.ctl import ANSWER_SECONDS, ctl
 
+pytestmark = pytest.mark.thorough
+
 ONLY_USABLE = "only usable instances were searched"
 
 

@@ -11,6 +11,8 @@ from tests.cli.commands.test_render import FORMER, WEB, out, rendering, template
 from tests.cli.ctl import ANSWER_SECONDS, remark
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["out"]
 
 ALL = "{% for it in services() %}{% for it in service(it.service) %}\n{{ it | hostport }}\n"

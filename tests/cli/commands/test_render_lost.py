@@ -16,6 +16,8 @@ from tests.cli.stubs import STATUS
 from tests.client.specimens import added, removed, row, updated
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["out"]
 
 NAMED = "{% for it in service('own') + service('web') %}{{ it.node }}{% endfor %}"

@@ -12,6 +12,8 @@ from tests.cli.ctl import ANSWER_SECONDS, ctl
 from tests.ports import free_address
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(scope="module")
 def cluster():
@@ -38,6 +40,7 @@ def disco(cluster, monkeypatch):
                 a.resume_traffic(rule["service"], **selector)
 
 
+@pytest.mark.quick
 def test_a_pause_on_another_node_and_its_end(ask, disco):
     paused = ask("traffic", "pause", "api", "--node", "b", "--reason", "500s", "--for", "8h")
     assert paused == (0, "paused api --node b: 1 instance; applied on b\n", "")

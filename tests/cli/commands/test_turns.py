@@ -11,6 +11,8 @@ from tests.cli.ctl import ARGV, ctl
 from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 WAIT = ("maint", "on", "--wait-turn")
 
 

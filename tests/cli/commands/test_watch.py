@@ -19,6 +19,8 @@ from discoagent.model.check import Check
 from tests.cli.agents import Agent, Pair
 from tests.cli.ctl import ANSWER_SECONDS, Ask, line, remark, started
 
+pytestmark = pytest.mark.thorough
+
 
 def kinds(events: list[Any]) -> list[tuple[str, str | None]]:
     """Return kind and instance of each event."""
@@ -42,6 +44,7 @@ def test_count_0_is_the_present(disco: Disco, ask: Ask) -> None:
     assert ask("watch", "--count", "0", "-q") == (0, "", "")
 
 
+@pytest.mark.quick
 def test_only_the_usable_ones(a: Agent, disco: Disco, ask: Ask) -> None:
     """An instance that clients cannot connect to any more is `removed`, with the true cause."""
     disco.register("web", id="w", port=1, static=True)
@@ -120,6 +123,7 @@ def test_a_watch_ends_when_its_reader_went_away(a: Agent, disco: Disco) -> None:
         assert remark(watch) == ""
 
 
+@pytest.mark.quick
 def test_a_restart_of_the_agent_does_not_end_watch(agent: Agent, own_disco: Disco) -> None:
     """The restart is reported on stderr; only real changes are events."""
     web = own_disco.register("web", port=1)

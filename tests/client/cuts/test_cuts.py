@@ -21,6 +21,8 @@ from tests.client.cuts.exemptions import EXEMPTIONS
 from tests.house.project import PACKAGE
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 BATCH_SIZE = 80  # so that 1,024 file descriptors suffice
 DRAWS_PER_CHANGE = 4
 CASES = {str(it): it for it in all_cases()}

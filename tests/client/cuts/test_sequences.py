@@ -13,6 +13,8 @@ from tests.agent import preloaded
 from tests.client.cuts import sequences
 from tests.soak import in_soak
 
+pytestmark = pytest.mark.thorough
+
 BATCH_SIZE = 10
 RENEWAL_SECONDS = 0.2
 SPIN_LOOKUPS = 2_000  # in one second; a whole round of steps needs a few hundred

@@ -8,6 +8,8 @@ import pytest
 from tests.doors.beside_consul import systems, table
 from tests.doors.programs import missing
 
+pytestmark = pytest.mark.thorough
+
 _, CASES = table.read()
 QUICK = [it for it in CASES if not it.slow]
 

@@ -1,8 +1,12 @@
 """URLs as addresses, over time. The table in `beside_consul` has the answers of each route."""
 
+import pytest
+
 from tests.agent.harness import scratch_directory
 from tests.doors.door import Host, HttpDoor
 from tests.waiting import wait_until
+
+pytestmark = pytest.mark.thorough
 
 URLS = {
     "Address": "http://192.0.2.5:8000/shop?v=1",

@@ -15,6 +15,8 @@ from tests.doors.door import HttpDoor
 from tests.processes import Running
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 DEAD = [("b", "serfHealth", "critical")]
 MEMBER_LEFT = 3
 

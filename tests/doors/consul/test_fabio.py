@@ -7,6 +7,8 @@ from tests.doors.containers.door import QUICK, ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 SERVICE = "/v1/agent/service"
 
 

@@ -21,6 +21,8 @@ from tests.doors.unprivileged import DOOR
 from tests.processes import CHECK_CONFIG, Running, clean_environment
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 SAMPLES = Path(__file__).with_name("consul.d")
 
 # What Consul 1.7.3 makes of the samples.
@@ -88,6 +90,7 @@ def configured(directory, more):
     return ["--config", str(directory / "agent.toml")]
 
 
+@pytest.mark.quick
 def test_the_samples_mean_what_they_mean_in_consul():
     with host() as (agent, door), Disco(agent.socket, timeout=DEADLINE) as disco:
         assert services_at(door.port) == SERVICES

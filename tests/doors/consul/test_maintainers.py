@@ -8,7 +8,7 @@ from tests.agent.users import STRANGER, as_user, asked
 from tests.doors.door import HttpDoor, ask
 from tests.doors.unprivileged import DOOR
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.thorough, pytest.mark.root]
 
 
 @pytest.mark.parametrize("permitted", [True, False])

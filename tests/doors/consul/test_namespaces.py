@@ -6,6 +6,8 @@ import pytest
 
 from discoagent.consul import files
 
+pytestmark = pytest.mark.thorough
+
 REGISTER = "/v1/agent/service/register"
 CART = {"Name": "cart", "Port": 80}
 CHECK = {"Name": "beat", "TTL": "1h"}
@@ -42,6 +44,7 @@ def test_a_named_one_is_refused_and_changes_nothing(host):
     assert host.disco.list("cart", all=True) == before
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("key", ["namespace", "partition"])
 def test_a_file_with_a_named_one_is_refused(key):
     def texts(value):

@@ -12,7 +12,7 @@ from tests.doors.door import HttpDoor, ask
 from tests.doors.unprivileged import DOOR
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.thorough, pytest.mark.root]
 
 BYSTANDER = 4_003
 FILE = f"""

@@ -19,6 +19,8 @@ from tests.doors.door import Host, HttpDoor, ask
 from tests.doors.unprivileged import DOOR
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 TTL = {"TTL": "1h"}
 UP = {**TTL, "Status": "passing"}
 
@@ -35,6 +37,7 @@ def states(host, service):
     return {it["CheckID"]: it["Status"] for it in entry["Checks"] if it["CheckID"] != "serfHealth"}
 
 
+@pytest.mark.quick
 def test_checks_stay_when_a_service_is_registered_again(host):
     put(host, "service/register", {"Name": "kept", "Checks": [TTL, TTL]})
     put(host, "check/register", {"Name": "sealed", "ServiceID": "kept", **UP})

@@ -11,6 +11,8 @@ from tests.agent.harness import Cluster
 from tests.doors.dashboard.changes import away, killed_afterwards
 from tests.doors.dashboard.replay import moment, replay, saved_data, shown
 
+pytestmark = pytest.mark.thorough
+
 NEUTRAL, WELL, NOTABLE, IMPAIRED, DOWN = range(-1, 4)
 CALM = ("All is well", WELL)
 

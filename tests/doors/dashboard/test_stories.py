@@ -14,6 +14,8 @@ from tests.doors.dashboard.replay import moment, replay, saved_data
 from tests.soak import in_soak
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 STEPS = 60
 RESTARTS = 2
 SERVICES = ("api", "db", "web")

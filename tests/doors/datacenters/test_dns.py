@@ -17,9 +17,12 @@ from tests.doors.dns.zones import summary
 from tests.doors.dns_door import DnsDoor
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 SRV = ["SRV 1 1 81 0a020001.addr.consul.", f"SRV 1 1 82 fd{'0' * 29}2.addr.consul."]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("name", "kind", "expected"),
     [

@@ -5,12 +5,15 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import dns.rcode
+import pytest
 
 from tests.doors.datacenters.east import east_and_west
 from tests.doors.datacenters.test_http import blocked, index_of
 from tests.doors.dns.zones import summary
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
+
+pytestmark = pytest.mark.thorough
 
 STALE = "X-Disco-Stale-Ms"
 

@@ -19,9 +19,12 @@ from tests.doors.door import HttpDoor
 from tests.doors.http.event_streams import Stream
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 # -- the door's own API ----------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("path", "expected"),
     [

@@ -11,6 +11,8 @@ from tests.doors.dashboard.browsing import browser, expect, opened
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["browser"]  # a fixture
 
 PATHS = ("/metrics", "/metrics/cluster")

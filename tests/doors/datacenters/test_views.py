@@ -19,6 +19,8 @@ from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 BULK = 400  # instances with 1,000 bytes of meta each
 
 

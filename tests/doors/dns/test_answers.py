@@ -20,6 +20,8 @@ from discoagent.model.instance import (
 from tests.doors.dns.queries import mutated
 from tests.doors.dns.zones import SERIAL, FedZone, asked, instance, responder, summary, zone_of
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(scope="module")
 def small() -> Responder:

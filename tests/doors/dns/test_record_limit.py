@@ -15,6 +15,8 @@ from discoagent.doors.dns.responder import Responder
 from tests.doors.dns.queries import query
 from tests.doors.dns.zones import asked, instance, summary, zone_of
 
+pytestmark = pytest.mark.thorough
+
 WEB = "web.service.consul"
 
 

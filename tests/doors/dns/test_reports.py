@@ -14,6 +14,8 @@ from tests.doors.dns_door import DnsDoor
 from tests.doors.findings import warnings_of
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 STRANGER = "127.0.0.66"  # for the door of this test it is another host
 
 

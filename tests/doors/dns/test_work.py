@@ -10,6 +10,8 @@ from discoagent.model.instance import ServiceEvent
 from tests.doors.dns.queries import opt, query
 from tests.doors.dns.zones import asked, instance, responder, zone_of
 
+pytestmark = pytest.mark.thorough
+
 SERVICES, EACH = 6, 1_000
 
 

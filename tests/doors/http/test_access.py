@@ -18,6 +18,8 @@ from tests.doors.test_load import request
 from tests.doors.tls_door import READ_TOKEN, TlsDoor
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 UPGRADE = {
     "Connection": "Upgrade",
     "Upgrade": "websocket",
@@ -92,6 +94,7 @@ def test_no_form_of_a_request_gains_rights(host, door, token, requests):
     assert host.disco.list(all=True) == []
 
 
+@pytest.mark.quick
 def test_a_request_without_a_host_needs_the_token(door):
     assert status(door.connect(), b"GET http://localhost/v1/services HTTP/1.0\r\n\r\n") == 403
 

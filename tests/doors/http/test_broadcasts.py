@@ -21,6 +21,8 @@ from tests.doors.tls_door import TOKEN, TlsDoor
 from tests.doors.unprivileged import DOOR
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 SEND, LISTEN = "/v1/broadcast", "/v1/listen?topic="
 FLUSH = {"topic": "cache", "event": "flush"}
 
@@ -44,6 +46,7 @@ def refusal(found):
     return found.status, found.json["error"]["kind"]
 
 
+@pytest.mark.quick
 def test_a_stream_has_the_messages_of_its_topics(host):
     send(host.door, "one", "early")
     with (

@@ -5,6 +5,8 @@ import pytest
 from tests.agent.users import STRANGER, as_user
 from tests.doors.door import Host, HttpDoor
 
+pytestmark = pytest.mark.thorough
+
 CHECK = "http://127.0.0.1:1/health?token=s3cret"
 
 

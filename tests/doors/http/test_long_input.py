@@ -11,6 +11,8 @@ from discoagent.doors.http.targets import RESOURCE_NAMES_MAX
 from tests.benchmarks.kit.processes import ran
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 SPARE_BYTES, SPARE_SECONDS = 512 * 2**20, 10  # of address space, and of CPU time
 
 

@@ -18,6 +18,8 @@ from tests.doors.other_users import HANDSHAKE
 from tests.manual.documents import MANUAL
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 FILE = MANUAL / "openapi.json"
 DOCUMENT = json.loads(FILE.read_text(encoding="utf-8"))
 SCHEMAS = DOCUMENT["components"]["schemas"]
@@ -130,6 +132,7 @@ def check_body(host, answer, described):
         validate(json.loads(data), SCHEMAS[re.search(r"schema (\w+)", described["description"])[1]])
 
 
+@pytest.mark.quick
 def test_the_answers_of_the_door_conform(host):
     with host.disco.track("room", "alice", {"away": False}):
         assert {conforms(host, *it) for it in REQUESTS} == set(OPERATIONS)

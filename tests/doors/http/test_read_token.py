@@ -13,6 +13,8 @@ from tests.doors.presence.presence_socket import connected
 from tests.doors.tls_door import READ_TOKEN, TOKEN, TlsDoor, trusting
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH")
 SOCKET, LISTEN, ENVOY = "/v1/socket/websocket", "/v1/listen", "/v3/discovery:endpoints"
 OUTPUT = "what the check said"
@@ -74,6 +76,7 @@ def is_read(method, path):
     return is_get or (method, path) == ("POST", ENVOY)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "options",
     [

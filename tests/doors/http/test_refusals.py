@@ -17,6 +17,8 @@ from tests.doors.door import HttpDoor
 from tests.doors.findings import warnings_of
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 TOKEN = "t0ken-of-the-door"
 SECRET = "s3cret"
 REGISTER = "/v1/agent/service/register"

@@ -23,9 +23,12 @@ from tests.doors.tls_door import TOKEN, TlsDoor
 from tests.machines.probes import IPV6_LOOPBACK
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 LEASE = {"ttl": "30s", "port": 80, "tags": ["v2"], "meta": {"zone": "a"}}
 
 
+@pytest.mark.quick
 def test_a_lease(host: Host) -> None:
     """It is registered as a whole, changed as a whole, renewed and ended."""
     path = "/v1/instances/leased/one"
@@ -69,6 +72,7 @@ def test_invalid_registrations(
     assert host.disco.list("x", all=True) == []
 
 
+@pytest.mark.quick
 def test_checks_by_their_ids(host):
     path, weights = "/v1/instances/named/one", {"passing": 2, "warning": 1}
     check = f"{path}/checks/a%2Fb"

@@ -17,7 +17,7 @@ from tests.doors.tls_door import READ_TOKEN, TOKEN, write_secret
 from tests.doors.unprivileged import DOOR
 from tests.waiting import DEADLINE, wait_until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.thorough, pytest.mark.root]
 
 ACCOUNTS = {it.pw_name: it for it in pwd.getpwall()}
 SECRET = "only-for-members"

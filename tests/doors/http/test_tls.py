@@ -35,6 +35,8 @@ from tests.loop_time import skip
 from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def door(host, tmp_path):
@@ -71,6 +73,7 @@ def served(door):
     return next(it for it in (LOCALHOST, SHOP) if block(it, "CERTIFICATE") == pem)
 
 
+@pytest.mark.quick
 def test_only_the_tls_listener_asks_for_the_token(door):
     assert door.ask_tls("/v1/members").json == door.ask("/v1/members").json
     assert door.ask_tls("/v1/members", token=None).json["error"]["kind"] == "token"
@@ -93,6 +96,7 @@ def test_the_end_of_a_connection(door):
         assert is_closed(client.unwrap())
 
 
+@pytest.mark.quick
 async def test_changes_and_the_presence_socket(host, tmp_path):
     """The other token is enough for TLS. The body has many records."""
     settings = {"token_file": "token", "read_token_file": ""}

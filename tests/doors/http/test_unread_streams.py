@@ -20,6 +20,8 @@ from tests.doors.http.small_buffers import listen_with_small_buffers
 from tests.doors.payloads import NESTED_LISTS, SHAPES, filled
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.thorough
+
 STREAM_BYTES_MAX = 4 * MIB
 QUICK = ("nested lists", "short floats", "escaped text")
 
@@ -117,6 +119,7 @@ async def peak_of_a_stream(agent, disco, shape):
                 return peak()
 
 
+@pytest.mark.quick
 def test_a_blocking_listener(disco):
     payload = SHAPES["nested lists"]
     with disco.listen("blocking") as listener:

@@ -16,7 +16,7 @@ from tests.doors.unprivileged import DOOR
 from tests.phoenix.sockets import OK, Client
 from tests.waiting import DEADLINE, wait_until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.thorough, pytest.mark.root]
 
 SERVICE = "/v1/agent/service"
 CHECK = "/v1/agent/check"
@@ -75,6 +75,7 @@ class Site(ExitStack):
             return {it.service: it.state for it in disco.list(all=True)}
 
 
+@pytest.mark.quick
 def test_their_requests_wait_and_the_owners_still_count():
     with Site() as site:
         site.register_two()

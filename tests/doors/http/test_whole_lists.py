@@ -31,6 +31,8 @@ from tests.doors.door import Host
 from tests.loop_time import skip
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 OWNER = pack_owner(Owner(0), None, ())
 BODY = Body("127.0.0.1", 1, ("t",), {}, "passing", Lifetime("static"), 0, 0, (1, 1))
 NODES = "abc"
@@ -171,6 +173,7 @@ async def test_a_selection_is_not_answered_with_the_whole_list(asked):
     assert await door.get(asked.partition("?")[0]) != await door.get(asked)
 
 
+@pytest.mark.quick
 async def test_only_what_has_changed_is_encoded_and_only_once(monkeypatch):
     monkeypatch.setattr(turns, "TURN_SECONDS", -1)
     door, made = Door(), []

@@ -15,6 +15,8 @@ from tests.doors.presence.presence_socket import connected
 from tests.phoenix.sockets import OK, error
 from tests.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 async def track(client, topic, name, key, **meta):
     return await client.ask(topic, "track", {"id": name, "key": key, "meta": meta})
@@ -25,6 +27,7 @@ def configured(host, directory, settings):
     return HttpDoor(host.agent.socket, "--config", str(directory / "agent.toml"))
 
 
+@pytest.mark.quick
 def test_queries(host):
     with host.disco.track("a/b c", "alice", {"n": 1}) as alice:
         assert host.door.ask("/v1/presence").json == [{"topic": "a/b c", "keys": 1, "metas": 1}]
@@ -44,6 +47,7 @@ async def test_a_client_gets_the_plain_ref(host):
         assert client.frames[-1][-1] == {"alice": {"metas": [{"phx_ref": alice.ref}]}}
 
 
+@pytest.mark.quick
 async def test_a_server_tracks_replaces_and_untracks_by_id(host):
     async with connected(host.door) as client, connected(host.door) as other:
         await client.join("ids", key="ignored")

@@ -8,6 +8,8 @@ from tests.doors.door import HttpDoor
 from tests.doors.presence.presence_socket import connected
 from tests.phoenix.sockets import OK, ClosedError, error
 
+pytestmark = pytest.mark.thorough
+
 HEARTBEAT = {"topic": "phoenix", "event": "heartbeat", "payload": {}, "ref": "1"}
 
 
@@ -24,6 +26,7 @@ async def ask(client, request):
     return await read(client)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("topic", "extra"), [("plain", {}), ('é,"null",\\', {"join_ref": '",'})])
 async def test_the_door_serves_it_beside_version_2(host, topic, extra):
     async with connected(host.door) as old, connected(host.door) as new:

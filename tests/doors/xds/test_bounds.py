@@ -14,6 +14,8 @@ from tests.doors.xds.ads import EndedError, framed, request
 from tests.doors.xds.door import XdsDoor, catch_up
 from tests.waiting import DEADLINE, wait_until
 
+pytestmark = pytest.mark.thorough
+
 MANY = [f"name-{it}" for it in range(1_500)]
 PART = framed(request(LISTENERS, "a", version="v" * 700_000))
 

@@ -3,6 +3,7 @@
 import random
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,6 +12,8 @@ from discoagent.doors.xds import versions
 from discoagent.doors.xds.limits import Status, StreamError
 from discoagent.doors.xds.messages import Request, read_request
 from tests.doors.xds.ads import damaged_request, request
+
+pytestmark = pytest.mark.thorough
 
 
 @given(st.text(), st.frozensets(st.text(max_size=512)), st.text(), st.none() | st.text())

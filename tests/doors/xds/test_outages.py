@@ -12,6 +12,8 @@ from tests.doors.xds.door import XdsDoor
 from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.thorough
+
 PATCHES = {"retention.CATCH_UP_SECONDS": 2}
 QUICK = {
     "timing.heartbeat_interval": "200ms",

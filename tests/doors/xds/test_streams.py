@@ -15,6 +15,8 @@ from tests.doors.xds.door import XdsDoor, catch_up
 from tests.processes import door_command
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 def ports(response, name):
     return sorted(int(it.rpartition(":")[2]) for it in response.endpoints(name))
@@ -28,6 +30,7 @@ def warned(agent, text):
     return [it for it in warnings_of(agent, "xds") if text in it]
 
 
+@pytest.mark.quick
 def test_a_stream_follows_a_service(ads, disco):
     assert list(ads.ask(LISTENERS, "web").resources) == ["web"]
     assert list(ads.ask(CLUSTERS, "web").resources) == ["web"]
