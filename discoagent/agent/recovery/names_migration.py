@@ -31,7 +31,7 @@ from discoagent.agent.stored.maintained import UserKey, maintained_rows
 from discoagent.agent.stored.node_health import NodeCheck, StoredNode
 from discoagent.agent.stored.rows import FormerEntry, carried_over, node_row, tombstone_row
 from discoagent.agent.stored.tombstones import deregistered, replaced, tombstones_of
-from discoagent.agent.stored.traffic import TRAFFIC_KEY
+from discoagent.agent.stored.traffic import traffic_rows
 from discoagent.agent.stored.turn import beside_other_maint
 from discoagent.core.chain import MEMBER_KEY
 from discoagent.core.digest import name_hash
@@ -111,7 +111,7 @@ def continued(own: Read, former: Read | None) -> Read:
     states = newer, older  # the first wins a tie: it has the latest results of the checks
     node = _node(states)
     rows = [mark, *([node_row(node)] if older.has_node or newer.has_node else [])]
-    rows += [former.entries[TRAFFIC_KEY]] if TRAFFIC_KEY in former.entries else []
+    rows += traffic_rows(former.entries.values())
     rows += deadline_rows((*own.entries.values(), *former.entries.values()))
     tombstones = joined_tombstones(older, newer)
     facts = older.versions.keys() | newer.versions.keys()
