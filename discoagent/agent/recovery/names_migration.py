@@ -24,12 +24,12 @@ from typing import NamedTuple
 from zlib import crc32
 
 from discoagent.agent.recovery.merge_input import MergeInput, joined_tombstones
-from discoagent.agent.registry.instances import fitted
 from discoagent.agent.stored.deadlines import deadline_rows
 from discoagent.agent.stored.interim import ref_of
 from discoagent.agent.stored.maintained import UserKey, maintained_rows
 from discoagent.agent.stored.node_health import NodeCheck, StoredNode
 from discoagent.agent.stored.rows import FormerEntry, carried_over, node_row, tombstone_row
+from discoagent.agent.stored.shortening import fitted
 from discoagent.agent.stored.tombstones import deregistered, replaced, tombstones_of
 from discoagent.agent.stored.traffic import traffic_rows
 from discoagent.agent.stored.turn import beside_other_maint
