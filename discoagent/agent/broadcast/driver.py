@@ -23,6 +23,7 @@ from discoagent.core.effects import Answer, Greeted, Send, StateChanged, TopicPo
 from discoagent.core.entry import BROADCASTS, Cause, CauseWord
 from discoagent.core.messages import PackedBatch, PackedFetch
 from discoagent.core.peer import PRESENT
+from discoagent.system.timers import no_later_than
 from discoagent.system.troubles import Troubles
 from discoagent.wire.fields import WireError
 
@@ -229,11 +230,8 @@ class ExchangeDriver:
             return
         if self._ticker is None and not self._exchange.is_idle:
             self._ticker = self._loop.call_later(TICK, self._tick)
-        due, planned = self._due(), self._next_round
-        if due is not None and (planned is None or due < planned.when()):
-            if planned is not None:
-                planned.cancel()
-            self._next_round = self._loop.call_at(due, self._planned_round)
+        if (due := self._due()) is not None:
+            self._next_round = no_later_than(self._loop, self._next_round, due, self._planned_round)
 
     def _planned_round(self) -> None:
         self._next_round = None

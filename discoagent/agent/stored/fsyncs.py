@@ -12,6 +12,7 @@ from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import CauseWord, Key, Kind
 from discoagent.store.rows import Row
 from discoagent.store.store import Store
+from discoagent.system.timers import no_later_than
 
 PATIENCE = 1.0  # seconds for which an answer waits; a memory card takes up to 0.3 s
 SOON_SECONDS = 1.0  # so leases cause at most one sync a second
@@ -145,12 +146,9 @@ class Fsyncs:
 
     def _sync_all_after(self, seconds: float) -> None:
         """Write a new file after at most so many seconds."""
-        former = self._new_file
-        if self._is_closed or (former and former.when() <= self._loop.time() + seconds):
-            return
-        if former is not None:
-            former.cancel()
-        self._new_file = self._loop.call_later(seconds, self._catch_up)
+        if not self._is_closed:
+            due = self._loop.time() + seconds
+            self._new_file = no_later_than(self._loop, self._new_file, due, self._catch_up)
 
     def _catch_up(self) -> None:
         self._new_file = None
