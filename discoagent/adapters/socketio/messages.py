@@ -6,6 +6,7 @@ any user whom the policy admits may have sent it.
 
 from base64 import b64decode, b64encode
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
 from discoagent.adapters.messaging.pieces import MESSAGE_BYTES_MAX
@@ -68,15 +69,23 @@ def pack(message: Fields, json: Any, packet: Any) -> bytes:
         if attachments:
             texts = [b64encode(it).decode("ascii") for it in attachments]
             message = {**message, "binary": True, "args": [arguments, *texts]}
-    try:
-        text: str | bytes = json.dumps(message, separators=(",", ":"))
-    except TypeError:  # a module such as orjson lacks this argument; a bad message raises again
-        text = json.dumps(message)
+    text: str | bytes = json.dumps(message, **_compact_options(json.dumps))
     data = text.encode() if isinstance(text, str) else text
     if len(data) > MESSAGE_BYTES_MAX:
         limit = f"the limit is {MESSAGE_BYTES_MAX:,}"
         raise ValueError(f"the message has {len(data):,} bytes as JSON, and {limit}")
     return data
+
+
+@lru_cache(maxsize=16)
+def _compact_options(dumps: Callable[..., object]) -> dict[str, Any]:
+    """Return the options for JSON without spaces; none for a module such as orjson."""
+    options = {"separators": (",", ":")}
+    try:
+        dumps({}, **options)
+    except TypeError:
+        return {}
+    return options
 
 
 def unpack(data: bytes, json: Any, packet: Any) -> Fields:
