@@ -23,3 +23,10 @@ def test_lost_peers(members, most_are_lost, all_are_down):
     peers = PeerCounts.from_status({"members": members})
 
     assert (peers.most_are_lost, peers.all_are_down) == (most_are_lost, all_are_down)
+
+
+def test_most_are_down_only_if_they_outnumber_the_others_and_this_agent():
+    assert PeerCounts(down=2).most_are_down
+    assert PeerCounts(alive=1, down=3).most_are_down
+    assert not PeerCounts(down=1).most_are_down
+    assert not PeerCounts(suspect=1, restarting=1, down=3).most_are_down
