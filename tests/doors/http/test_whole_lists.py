@@ -36,10 +36,11 @@ pytestmark = pytest.mark.thorough
 OWNER = pack_owner(Owner(0), None, ())
 BODY = Body("127.0.0.1", 1, ("t",), {}, "passing", Lifetime("static"), 0, 0, (1, 1))
 NODES = "abc"
+EACH_SERVICE = "service=web&service=WEB&service=db"
+KEPT_SELECTIONS = ("instances?tag=t&", "instances?tag=t&all&", "instances?filter=port>1&")
 # Each list that is kept, and a selection of everything, which is made without kept texts.
 TWINS = {
-    "instances?": "filter=port>0",
-    "instances?all&": "filter=port>0",
+    **dict.fromkeys(("instances?", "instances?all&", *KEPT_SELECTIONS), EACH_SERVICE),
     **{f"health/state/{it}?": 'filter=Node!=""' for it in STATES},
 }
 SELECTIONS = (
@@ -194,7 +195,25 @@ async def test_only_what_has_changed_is_encoded_and_only_once(monkeypatch):
     assert await encoded() == ["web/2@b"]
 
 
-@pytest.mark.parametrize("asked", ["instances", "instances?all", "health/state/any"])
+def test_only_some_selections_are_kept_and_only_what_they_select(monkeypatch):
+    monkeypatch.setattr(whole_lists, "SELECTIONS_MAX", 1)
+    door = Door()
+    door.put(("web", "1", "a"))
+
+    async def run():
+        assert await door.get("instances?tag=other") == b"[]\n"
+        assert b'"web"' in await door.get("instances?tag=t")
+        assert door.lists.size == 0
+        await skip(whole_lists.LISTS_SECONDS * 1.1)
+        await door.get("instances?tag=t")
+        assert door.lists.size > 0
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    "asked", ["instances", "instances?all", "instances?tag=t", "health/state/any"]
+)
 def test_texts_are_kept_while_somebody_asks(asked):
     door = Door()
 
