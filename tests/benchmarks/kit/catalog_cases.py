@@ -21,6 +21,7 @@ from tests.doors.xds.ads import Ads
 from tests.waiting import wait_until
 
 ONE, ALL = 1.5, 12.0  # the growth that is allowed for what concerns one thing, and everything
+POLL_SECONDS = 0.25
 
 Step = Callable[[], object]
 """Does the work once. If that is a command, it returns its `Usage`."""
@@ -334,11 +335,32 @@ def traffic_cases() -> Iterator[Case]:
 
     for growth, selector in ((ONE, "s1 --node a"), (ALL, "large"), (ALL, "--node a")):
         yield Case(f"pause, resume {selector}", growth, ("agent",), partial(switch, selector))
+    for name, prepare in (("/v1/traffic", _shared_rules), ("/v1/traffic, changed", _changed_rule)):
+        title, programs = f"{name}, a rule for each node", ("http", "agent")
+        yield Case(title, ALL, programs, partial(under_rules, prepare))
     for name, prepare in (
         ("an update", lambda world: world.change),
         ("traffic list", lambda world: partial(world.discoctl, "traffic", "list")),
     ):
         yield Case(f"{name}, a rule for each node", ALL, ("agent",), partial(under_rules, prepare))
+
+
+def _shared_rules(world: World) -> Step:
+    return partial(world.http.ask, "/v1/traffic")
+
+
+def _changed_rule(world: World) -> Step:
+    """Change a rule that selects nothing in `large`, and poll as the dashboard does."""
+    selector = {"service": "large", "tags": ["none"], "wait_ms": 0}
+    change, door = partial(world.at_a.question, "change-traffic", **selector), world.http
+    world.case.callback(change, action="resume")
+
+    def step() -> None:
+        reason = f"change {next(world.numbers)}."
+        change(action="pause", reason=reason, force=True, in_advance=True)
+        wait_until(lambda: load.pause(POLL_SECONDS) or reason.encode() in door.ask("/v1/traffic"))
+
+    return step
 
 
 CASES = {
