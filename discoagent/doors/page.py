@@ -18,18 +18,20 @@ PURE_SCRIPTS = (
     "model.js",
     "verdict.js",
     "headline.js",
+    "rules.js",
     "shares.js",
     "feed.js",
     "filter.js",
 )
 # All scripts share one scope, and run in this order.
-_SCRIPTS = (
+SCRIPTS = (
     *PURE_SCRIPTS,
     "state.js",
     "elements.js",
     "render.js",
     "view-header.js",
     "view-headline.js",
+    "view-rules.js",
     "view-services.js",
     "view-nodes.js",
     "view-feed.js",
@@ -53,7 +55,7 @@ def _read(name: str) -> str:
 # Read at the import, because an upgrade replaces the files under a running door.
 _HTML = _read("page.html")
 _STYLE = _read("dashboard/style.css")
-_SCRIPT = "\n".join(['"use strict";', *(_read(f"dashboard/{name}") for name in _SCRIPTS)])
+_SCRIPT = "\n".join(['"use strict";', *(_read(f"dashboard/{name}") for name in SCRIPTS)])
 _PLACE = "default-src 'none'"
 _DATA = '<script type="application/json" id="snapshot">'
 
@@ -75,7 +77,8 @@ def saved(data: Mapping[str, Any]) -> str:
     """Return the page with its data, which needs no connection.
 
     `data` has `at`, the time in RFC 3339, and `status`, `members`, `datacenters`, `instances`,
-    `history` and `why` as `discoctl -o json` prints them; `why` by node.
+    `history`, `why` and `traffic` as `discoctl -o json` prints them; `why` by node, and `traffic`
+    None if it is unknown.
     """
     text = json.dumps(data, ensure_ascii=False, separators=(",", ":")).replace("<", "\\u003c")
     before, tag, after = _page(connect="'none'").html.partition(_DATA)

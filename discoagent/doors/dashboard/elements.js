@@ -77,9 +77,9 @@ function adjust(node, model) {
 }
 
 /** Fill the list of a section. `empty` is the note for a list without items: [text, command]. */
-function renderList(section, items, rows, empty) {
+function renderList(section, items, rows, empty, mostIfNarrow = ROWS_MAX_NARROW) {
   const [, list, emptyNote, more] = section.children;
-  const most = section.showsAll ? Infinity : narrow.matches ? ROWS_MAX_NARROW : ROWS_MAX;
+  const most = section.showsAll ? Infinity : narrow.matches ? mostIfNarrow : ROWS_MAX;
   sync(list, items.slice(0, most), rows);
 
   const [text, command] = items.length ? [] : empty;

@@ -21,8 +21,9 @@ function outcomeOf(event) {
   const {node, service} = subjectOf(event);
   if (isOfNode(event)) return `${kind} ${cause} ${node}`;
   const change = kind === "removed" ? lossOf(event) : `${before?.state} ${instance.state}`;
-  // A maintenance and a pause have one state, so only their words tell them apart.
-  const mode = cause === "maint" || cause === "traffic" ? phrase(event) : "";
+  // A maintenance and a pause have one state, which hides the checks: only the words differ.
+  const isHiddenCheck = cause === "check" && PLANNED.has(instance.state);
+  const mode = cause === "maint" || cause === "traffic" || isHiddenCheck ? phrase(event) : "";
   return `${kind} ${cause} ${service} ${change} ${mode}`;
 }
 

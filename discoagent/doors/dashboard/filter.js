@@ -1,8 +1,13 @@
 /* What the words of the filter select. Pure.
 
-   Each word must match: a part of a name, an address, a tag or a label, or a whole state. */
+   Each word must match: a part of a name, an address, a tag, a label or a reason, or a whole state. */
 
 const searchTexts = new WeakMap(); // instance -> the text that words are looked for in
+
+const isState = (word, state) => word === state || (word === "maintenance" && state === "maint");
+
+/** Without its author, or the name of a node would find all that was paused from there. */
+const pauseReason = it => pauseText(it).replace(/^paused( by .*?(: |$))?/, "");
 
 function cellFits({it, state}, words) {
   if (!words.length) return true;
@@ -15,12 +20,15 @@ function cellFits({it, state}, words) {
       ...it.tags,
       ...pairs(it.meta),
       it.owner?.unit,
+      it.own_maint?.reason,
+      it.node_maint?.reason,
+      pauseReason(it),
     ];
     searchTexts.set(it, parts.join(" ").toLowerCase());
   }
   const text = searchTexts.get(it);
   return words.every(
-    word => text.includes(word) || word === state || (word === "paused" && it.paused),
+    word => text.includes(word) || isState(word, state) || (word === "paused" && it.paused),
   );
 }
 
@@ -31,8 +39,16 @@ function eventFits(event, words) {
 
 function nodeFits({node, state, labels, maint}, words) {
   if (!words.length) return true;
-  const text = [node, ...pairs(labels)].join(" ").toLowerCase();
-  return words.every(word => text.includes(word) || word === state || (word === "maint" && maint));
+  const text = [node, ...pairs(labels), maint?.reason].join(" ").toLowerCase();
+  return words.every(
+    word => text.includes(word) || word === state || (maint && isState(word, "maint")),
+  );
+}
+
+function ruleFits({action, service, tags, node, by, reason}, words) {
+  const text = [service, ...tags, node, by, reason].join(" ").toLowerCase();
+  const states = {pause: ["paused"], turn: ["maint", "maintenance"]}[action] ?? [];
+  return words.every(word => text.includes(word) || word === action || states.includes(word));
 }
 
 const filterServices = (services, words) =>

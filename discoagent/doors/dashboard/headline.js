@@ -10,17 +10,20 @@ const listed = (items, noun) =>
 const are = (items, noun) => `${listed(items, noun)} ${items.length === 1 ? "is" : "are"}`;
 
 /** Return {text, level, deck, figures, alarms} for the result of `survey`. */
-function headline(view, services, at) {
+function headline(view, all, at) {
   if (!view.isOnRecord) {
     const deck = "The page has no events from this time.";
     return {text: "Not on record", level: NEUTRAL, deck, figures: [], alarms: 0};
   }
+  const services = all.filter(it => !it.verdict.isStopped);
+  const stopped = all.filter(it => it.verdict.isStopped);
   const findings = findingsOf(view, services, at);
-  const [first, ...others] = findings.length ? findings : [calm(view, services, at)];
+  const [first, ...others] = findings.length ? findings : [calm(view, services, stopped, at)];
   const isBlind = [...view.nodes.values()].some(it => it.state === "unknown");
   const deck = [
     first.explain(),
     ...others.filter(it => it.brief).map(it => `${it.brief}.`),
+    stopped.length && `Stopped: ${listed(stopped, "service")}.`,
     isBlind && "The agent has started since, and may have missed changes of this time.",
   ];
   return {
@@ -140,9 +143,10 @@ function explainDatacenter({name, state, heard_ms, error}) {
 }
 
 /** The headline without a finding. "All is well" needs the state of all nodes and datacenters. */
-function calm(view, services, at) {
+function calm(view, services, stopped, at) {
   if (!services.length) {
-    return {level: WELL, text: view.isPast ? "No services" : "No services yet", explain: () => ""};
+    const text = view.isPast || stopped.length ? "No services" : "No services yet";
+    return {level: WELL, text, explain: () => ""};
   }
   const isKnown = view.datacenters && [...view.nodes.values()].every(it => it.state !== "unknown");
   const explain = () => {

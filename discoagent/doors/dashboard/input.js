@@ -1,6 +1,6 @@
 /* The keyboard, the filter's field and the lists' buttons. */
 
-const LISTS = ["services", "nodes", "events"];
+const LISTS = ["rules", "services", "nodes", "events"];
 const linkOf = row => row?.querySelector("a.name, a.what");
 
 /** The element to which an arrow key moves the focus from a link in a row. */

@@ -5,6 +5,7 @@
 
 const LOG_MAX = 10_000; // events
 const TURNS_MAX = 1000;
+const SAME_TURN_MS = 2000; // the time of a turn varies between the agent's answers
 // After its start, an agent needs up to this time to meet its peers, and to see what it has missed.
 const MEETING_MS = 30_000;
 
@@ -50,6 +51,7 @@ class Service {
   items = new Map(); // id -> instance
   lost = new Map(); // id -> the removal of an instance that nothing has replaced
   newcomers = new Map(); // id -> time, of additions learnt afterwards that replaced nothing
+  stop = null; // the last removal that was no loss, unless an addition has followed
   verdict = null; // the cache of `survey`, cleared by each change
 
   constructor(name) {
@@ -58,6 +60,7 @@ class Service {
 
   /** An addition replaces a loss: that of its id, else one of its node, else the oldest. */
   noteAddition({instance, cause, t}) {
+    this.stop = null;
     if (this.lost.delete(idOf(instance))) return;
     const ids = [...this.lost.keys()];
     if (this.lost.delete(ids.find(id => id.endsWith(`@${instance.node}`)) ?? ids[0])) return;
@@ -74,6 +77,7 @@ class Service {
     const id = idOf(event.before);
     const loss = lossOf(event);
     this.newcomers.delete(id);
+    if (!loss) this.stop = event;
     if (!loss || this.lost.has(id)) return;
     if (loss === "gone") {
       // The successor can arrive first. An instance that arrived with the removed one is none.
@@ -96,6 +100,9 @@ class View {
   turned = new Map(); // name of an instance -> the time at which it got its state
   feed = new Feed();
   datacenters = null; // the own first; empty in a cluster without gateways; null: not known
+  rules = []; // traffic rules and turns at maintenance, the newest first
+  rulesError = ""; // why they are unknown; `rules` then has the last known ones
+  unapplied = []; // [{node}] that may be serving without them
   status = {}; // of the agent; empty in the past
   isPast = false;
   isOnRecord = true;
@@ -158,6 +165,8 @@ class Present extends View {
     present.datacenters = data.datacenters;
     present.takeStatus(data.status, at);
     present.takeMembers(data.members, at);
+    if (data.traffic) present.takeTraffic(data.traffic);
+    else present.rulesError = "the agent did not answer when this page was saved";
     for (const it of data.instances) present.put(it);
     for (const event of data.history) present.record(fromHistory(event));
     if (data.history.length >= LOG_MAX) present.recordFrom = present.log[0].t; // it was cut
@@ -168,6 +177,12 @@ class Present extends View {
   takeStatus(status, at) {
     if (status.incarnation !== this.status.incarnation) this.startedAt = at - status.uptime_ms;
     this.status = status;
+  }
+
+  takeTraffic({rules, missing}) {
+    this.rules = rules.toSorted((a, b) => compare(b.at, a.at));
+    this.unapplied = missing;
+    this.rulesError = "";
   }
 
   /** Return the names of the nodes whose state has changed. */
@@ -197,7 +212,10 @@ class Present extends View {
     this.evidence.set(node, why);
     const turns = why.changes.map(it => ({...it, t: Date.parse(it.at), node}));
     if (!turns.length) return;
-    const others = this.turns.filter(it => it.node !== node || it.t < turns[0].t);
+    const isSame = (a, b) =>
+      a.before === b.before && a.after === b.after && Math.abs(a.t - b.t) < SAME_TURN_MS;
+    const isEarlier = it => it.t < turns[0].t && !turns.some(turn => isSame(turn, it));
+    const others = this.turns.filter(it => it.node !== node || isEarlier(it));
     this.turns = [...others, ...turns].sort((a, b) => a.t - b.t);
     for (const service of this.services.values()) {
       if (service.verdict?.hasRemarks) service.verdict = null;
@@ -242,7 +260,10 @@ class Present extends View {
     Object.assign(this, {log: [], feed: new Feed(), recordFrom: from});
     this.latest.clear();
     this.turned.clear();
-    for (const service of this.services.values()) service.lost.clear();
+    for (const service of this.services.values()) {
+      service.lost.clear();
+      service.stop = null;
+    }
     this.clearVerdicts();
   }
 
@@ -271,6 +292,8 @@ class Present extends View {
 
     for (const event of this.log.slice(0, count)) past.record(event);
     past.turns = this.turns.filter(it => it.t <= at);
+    past.rules = this.rules.filter(it => Date.parse(it.at) <= at);
+    past.rulesError = this.rulesError;
     past.datacenters = this.datacenters?.length ? null : this.datacenters; // they have no record
     for (const node of new Set([...this.nodes.keys(), ...hosted.keys()])) {
       const state = this.nodeStateAt(node, at) ?? (hosted.has(node) && "unknown");

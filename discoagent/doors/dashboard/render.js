@@ -22,6 +22,7 @@ function render() {
   const focus = document.activeElement;
   const services = survey(view, at);
   renderHeadline(services, at);
+  renderRules(at);
   renderServices(services, at);
   renderNodes(services, at);
   renderFeed();

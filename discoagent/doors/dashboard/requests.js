@@ -1,6 +1,7 @@
 /* Requests to discoagent-http, and the form for its token. */
 
 const REQUEST_MS = 45_000; // also the longest silence of the stream, which has a comment every 15 s
+const TOKEN_FORM = /^[!-~]{1,4096}$/; // with other text, a request may fail before it is refused
 
 const gate = {
   token: saved ? "" : (sessionStorage.getItem("token") ?? ""),
@@ -15,7 +16,7 @@ async function request(path, {headers = {}, signal} = {}) {
     const response = await fetch(path, {
       cache: "no-store",
       signal: signal ?? AbortSignal.timeout(REQUEST_MS),
-      headers: token ? {...headers, Authorization: `Bearer ${token}`} : headers,
+      headers: TOKEN_FORM.test(token) ? {...headers, Authorization: `Bearer ${token}`} : headers,
     });
     if (response.ok) return response;
     const {error} = await response.json().catch(() => ({}));
@@ -28,10 +29,15 @@ async function request(path, {headers = {}, signal} = {}) {
 
 const ask = async path => (await request(path)).json();
 
+const refusalText = token =>
+  TOKEN_FORM.test(token)
+    ? "discoagent-http refused this token."
+    : "This is refused: a token is one word of ASCII characters, without quotation marks.";
+
 function askForToken() {
   const form = $("gate").querySelector("form");
   document.body.classList.add("gated");
-  setText($("gate").querySelector(".bad"), gate.token ? "discoagent-http refused this token." : "");
+  setText($("gate").querySelector(".bad"), gate.token && refusalText(gate.token));
   $("token").focus();
   changed();
   return new Promise(resolve => {

@@ -13,6 +13,7 @@ const polling = {
   isStale: false, // the door answers without its agent
   error: null, // of the last poll
   isAskingDatacenters: false,
+  isAskingRules: false,
   pause: new Pause(),
 };
 const wantedEvidence = new Set(); // names of nodes
@@ -28,6 +29,14 @@ function currency() {
   return stream.isCurrent && present.status.ready !== false ? "live" : "behind";
 }
 
+const isLastKnown = () => !saved && !view.isPast && currency() !== "live";
+
+/** The time of what the page shows. Without answers it stands still, and so do all ages. */
+function shownTime() {
+  const isCutOff = !saved && ["stale", "disconnected"].includes(currency());
+  return moment ?? (isCutOff ? polling.freshAt + skew : now());
+}
+
 function showIfComplete() {
   if (polling.freshAt && (stream.isCurrent || stream.historyError)) show();
 }
@@ -38,6 +47,7 @@ async function poll() {
     const askedAt = Date.now();
     try {
       await fetchMembers();
+      fetchRules();
       showIfComplete();
       if (!polling.isStale) {
         fetchDatacenters();
@@ -111,6 +121,26 @@ async function fetchDatacenters() {
     if (!present.datacenters?.some(isTroubled)) present.datacenters = null; // only bad news stays
   }
   polling.isAskingDatacenters = false;
+  changed();
+}
+
+/** The status counts the rules, so a cluster without any needs no request. */
+async function fetchRules() {
+  const {traffic_rules, turns = {}} = present.status;
+  if (polling.isAskingRules) return;
+  if (!traffic_rules && !Object.keys(turns).length) {
+    present.takeTraffic({rules: [], missing: []});
+    return;
+  }
+  if (!present.rules.length) present.rulesError ||= "the agent has not answered yet";
+  if (polling.isStale || document.hidden) return;
+  polling.isAskingRules = true;
+  try {
+    present.takeTraffic(await ask("v1/traffic"));
+  } catch (error) {
+    present.rulesError = error.message;
+  }
+  polling.isAskingRules = false;
   changed();
 }
 

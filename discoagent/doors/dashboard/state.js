@@ -11,5 +11,4 @@ let opened = null; // the detail: {kind, names, hash}
 let skew = 0; // by which the agent's clock is ahead of the browser's
 
 const now = () => (saved ? Date.parse(saved.at) : Date.now() + skew);
-const shownTime = () => moment ?? now();
 const stamp = t => timestamp(t, now());

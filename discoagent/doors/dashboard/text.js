@@ -1,5 +1,6 @@
 /* Words for times, numbers, instances and events. Pure. */
 
+const EXPIRY_SKEW_MS = 1000; // the end of a pause is by the clock of its author
 const TIME = new Intl.DateTimeFormat([], {
   hour: "2-digit",
   minute: "2-digit",
@@ -31,7 +32,20 @@ const endpoint = it =>
 const base = path => path.slice(path.lastIndexOf("/") + 1);
 
 const pairs = object => Object.entries(object ?? {}).map(pair => pair.join("="));
-const percent = share => `${(100 * share).toFixed(1)}%`;
+
+/** Like `discoctl`, this rounds 6.25 to the even digit. */
+function percent(share) {
+  const value = 100 * share;
+  return `${(value % 1 === 0.25 ? value - 0.05 : value).toFixed(1)}%`;
+}
+
+/** The time at which the last of some maintenances or rules ends; null if one has no end. */
+const endOf = modes =>
+  modes.length && modes.every(it => it.until)
+    ? modes.reduce((t, it) => Math.max(t, Date.parse(it.until)), 0)
+    : null;
+const untilText = (end, today) => (end ? `until ${timestamp(end, today)}` : "");
+const modesOf = it => [it.own_maint, it.node_maint, it.paused].filter(Boolean);
 
 const orders = new Map(); // the cache of `order`
 
@@ -70,6 +84,12 @@ const failingChecks = checks =>
     .map(checkName)
     .join(", ");
 
+/** The checks of an instance and its node that fail, although its state does not show that. */
+function hiddenFailures(it) {
+  const failing = failingChecks([...it.checks, ...it.node_checks]);
+  return failing && `check ${failing} does not pass`;
+}
+
 function exitText(cause) {
   const code = cause.slice(5);
   if (!code) return "process ended";
@@ -83,6 +103,8 @@ function phrase(event) {
   if (cause?.startsWith("exit")) return exitText(cause);
   switch (cause) {
     case "check": {
+      if (PLANNED.has(instance.state))
+        return `${hiddenFailures(instance) || "checks pass"}, still ${modeText(instance)}`;
       if (before?.state === instance.state && instance.reason)
         return `still ${instance.state}: ${instance.reason}`;
       const failing = failingChecks(instance.checks);
@@ -96,7 +118,10 @@ function phrase(event) {
         return `maintenance${instance.maint.reason ? `: ${instance.maint.reason}` : ""}`;
       return before?.state === "draining" ? "no longer draining" : "maintenance ended";
     case "traffic":
-      if (!instance.paused && before.paused) return "resumed";
+      if (!instance.paused && before.paused) {
+        const end = endOf([before.paused]) ?? Infinity;
+        return Date.parse(event.at) >= end - EXPIRY_SKEW_MS ? "pause expired" : "resumed";
+      }
       if (instance.paused && instance.paused.reason !== before.paused?.reason)
         return pauseText(instance);
       return `${differences(before, instance)} by a traffic rule`;
@@ -127,6 +152,11 @@ function phrase(event) {
     default:
       return cause ?? kind;
   }
+}
+
+function modeText({state, own_maint, node_maint, paused}) {
+  if (state === "draining") return state;
+  return paused && !own_maint && !node_maint ? "paused" : "in maintenance";
 }
 
 /** The reason of a pause names its author. */

@@ -3,7 +3,7 @@
    Only the number of usable instances says whether a service is up, as in `discoctl services`.
    The level says how loud to be. */
 
-const LOST_MS = 3_600_000; // for which a loss stays in sight
+const LOST_MS = 3_600_000; // for which a loss, or a stopped service, stays in sight
 const STARTING_MS = 10_000; // for which a service may be pending before it counts as down
 const VERDICT_MS = 5000; // after which a verdict with remarks is renewed, since they age
 
@@ -25,19 +25,24 @@ function survey(view, at) {
     for (const [id, event] of service.lost) {
       if (event.t < at - LOST_MS) service.lost.delete(id);
     }
-    if (service.items.size || service.lost.size) service.verdict = assess(view, service, at);
-    else view.services.delete(service.name);
+    if (service.stop?.t < at - LOST_MS) service.stop = null;
+    if (service.items.size || service.lost.size || service.stop) {
+      service.verdict = assess(view, service, at);
+    } else view.services.delete(service.name);
   }
   return [...view.services.values()].sort(byName(it => it.name));
 }
 
-/** `cells` has the held and lost instances as {it, state, event}. All parts of the page read it. */
+/** `cells` has the held and lost instances as {it, state, event}, or else the one that stopped
+    last. All parts of the page read it. */
 function assess(view, service, at) {
   const cells = [];
   for (const it of service.items.values()) cells.push({it, state: view.stateOf(it)});
   for (const [id, event] of service.lost) {
     if (!service.items.has(id)) cells.push({it: event.before, state: lossOf(event), event});
   }
+  const isStopped = !cells.length;
+  if (isStopped) cells.push({it: service.stop.before, state: "stopped", event: service.stop});
   const remarks = cells.filter(it => it.state !== "passing").map(cell => remarkOn(view, cell));
   const usable = cells.filter(it => USABLE.has(it.state)).length;
   // A node's trouble is told once, at the node, unless a service has nothing else to offer.
@@ -47,7 +52,8 @@ function assess(view, service, at) {
     cells,
     usable,
     total: service.items.size,
-    level: levelOf(usable, own, at),
+    isStopped,
+    level: isStopped ? NEUTRAL : levelOf(usable, own, at),
     remarks: summarised(own),
     hasRemarks: remarks.length > 0,
   };
@@ -74,7 +80,10 @@ function remarkOn(view, {it, state, event}) {
     return {...remark, since: event.t, wasOutOfUse, ...explainLoss(view, event)};
   }
   const since = view.turned.get(nameOf(it)) ?? Date.parse(it.updated_at);
-  if (!OVERLAYS.has(state)) return {...remark, since, why: explainState(it)};
+  if (!OVERLAYS.has(state)) {
+    const until = state === "maint" ? endOf(modesOf(it)) : null;
+    return {...remark, since, until, why: explainState(it)};
+  }
 
   const node = view.nodes.get(it.node).state;
   const why = {
@@ -93,7 +102,13 @@ function remarkOn(view, {it, state, event}) {
 function explainState(it) {
   if (it.state === "draining") return "";
   if (it.state === "maint") {
-    return [...new Set([it.maint?.reason, pauseText(it)])].filter(Boolean).join("; ");
+    const reasons = [
+      it.own_maint?.reason,
+      it.node_maint?.reason,
+      pauseText(it),
+      hiddenFailures(it),
+    ];
+    return [...new Set(reasons)].filter(Boolean).join("; ");
   }
   const failing = failingChecks(it.checks);
   return it.reason ?? (failing && `check ${failing} does not pass`);
@@ -110,11 +125,12 @@ function explainLoss(view, event) {
 }
 
 /** Such as "critical for 3 s: timed out". */
-function remarkText({state, since, why}, at) {
-  const isLoss = state === "lost" || state === "gone";
+function remarkText({state, since, until, why}, at) {
+  const hasEnded = state === "lost" || state === "gone" || state === "stopped";
   const age =
-    since === null ? "" : isLoss ? ` ${span(at - since)} ago` : ` for ${span(at - since)}`;
-  return `${STATE_TEXT[state] ?? state}${age}${why ? `: ${why}` : ""}`;
+    since === null ? "" : hasEnded ? ` ${span(at - since)} ago` : ` for ${span(at - since)}`;
+  const end = until ? `, ${untilText(until, at)}` : "";
+  return `${STATE_TEXT[state] ?? state}${age}${end}${why ? `: ${why}` : ""}`;
 }
 
 const urgencyOf = remark => URGENCY[remark.state] ?? 0;
@@ -122,39 +138,33 @@ const latestOf = remarks => remarks.reduce((a, b) => (b.since > a.since ? b : a)
 
 /** One remark for each state and reason, with its `count`; the most urgent first. */
 function summarised(remarks) {
-  // Of several ages, only the shortest is true of all.
-  return grouped(remarks, it => `${it.state} ${it.why}`)
-    .map(group => ({...latestOf(group), count: group.length}))
+  // Of several ages, only the shortest is true of all. They are all back only at the last end.
+  const lastEnd = group => group.reduce((t, it) => t && it.until && Math.max(t, it.until), 1);
+  return Map.groupBy(remarks, it => `${it.state} ${it.why}`)
+    .values()
+    .map(group => ({...latestOf(group), until: lastEnd(group), count: group.length}))
+    .toArray()
     .sort((a, b) => urgencyOf(b) - urgencyOf(a) || b.count - a.count);
 }
 
-/** The remarks on a service as [who, text]. */
-function because({remarks}, at) {
+/** The remarks on a service as [who, text]. Those beyond `most` are only counted. */
+function because({remarks}, at, most = 2) {
   const texts = remarks
-    .slice(0, 2)
+    .slice(0, most)
     .map(it => [
       it.count === 1 ? `${it.id} on ${it.node}` : `${it.count} instances`,
       ` ${remarkText(it, at)}`,
     ]);
-  const rest = sum(remarks.slice(2), it => it.count);
+  const rest = sum(remarks.slice(most), it => it.count);
   return rest ? [...texts, [`${rest} more`, ""]] : texts;
 }
 
 const sum = (items, number) => items.reduce((total, it) => total + number(it), 0);
 
-function grouped(items, keyOf) {
-  const groups = new Map();
-  for (const item of items) {
-    const key = keyOf(item);
-    if (!groups.has(key)) groups.set(key, []);
-    groups.get(key).push(item);
-  }
-  return [...groups.values()];
-}
-
 function cellLevel({state}) {
   if (state === "critical" || state === "lost") return DOWN;
-  return state === "passing" ? WELL : PLANNED.has(state) ? NEUTRAL : NOTABLE;
+  if (state === "passing") return WELL;
+  return PLANNED.has(state) || state === "stopped" ? NEUTRAL : NOTABLE;
 }
 
 /** The level of a node, and all that keeps it from being simply alive. */
@@ -162,16 +172,24 @@ function nodeVerdict(view, {node, state, maint, checks, heard_ms}, at) {
   const failing = failingChecks(checks);
   const level = NODE_LEVEL[state] ?? NOTABLE;
   const isLate = heard_ms >= 2500 && (level === WELL || level === NOTABLE);
+  const [pause, turn] = ["pause", "turn"].map(action => nodeRule(view, node, action));
   const texts = [
     state !== "alive" && nodeStateText(view, node, state, at),
-    maint && `in maintenance${maint.reason ? `: ${maint.reason}` : ""}`,
+    maint && nodeModeText("in maintenance", maint, at),
+    pause && nodeModeText("paused", pause, at),
+    turn && `has a turn for ${span(at - Date.parse(turn.at))}`,
     failing && `check ${failing} does not pass`,
     isLate && `heard ${span(heard_ms)} ago`,
   ];
   return {
-    level: level || (failing ? NOTABLE : maint ? NEUTRAL : WELL),
+    level: level || (failing ? NOTABLE : maint || pause || turn ? NEUTRAL : WELL),
     text: texts.filter(Boolean).join(", "),
   };
+}
+
+function nodeModeText(name, mode, at) {
+  const text = [name, untilText(endOf([mode]), at)].filter(Boolean).join(" ");
+  return mode.reason ? `${text}: ${mode.reason}` : text;
 }
 
 function nodeStateText(view, node, state, at) {

@@ -2,6 +2,7 @@
 
 const DETAIL_ROWS_MAX = 300;
 const SHARES_MAX = 12;
+const REMARKS_MAX = 50;
 const STORY_MAX = 50;
 const NAME_COUNTS = {service: 1, instance: 3, node: 1}; // in the hash of each kind
 const PORT_TEXT = {
@@ -12,7 +13,7 @@ const PORT_TEXT = {
 };
 
 let openRow = null; // of the open service or node
-let opener = null; // the element that gets the focus back
+let openedFrom = null; // the element that gets the focus back
 
 function unescaped(text) {
   try {
@@ -26,7 +27,7 @@ function route() {
   const [kind, ...names] = location.hash.slice(1).split("/").map(unescaped);
   const wasOpen = Boolean(opened);
   opened = NAME_COUNTS[kind] === names.length ? {kind, names, hash: location.hash} : null;
-  if (opened && !wasOpen) opener = document.activeElement;
+  if (opened && !wasOpen) openedFrom = document.activeElement;
   if (!isShown) return;
   $("detail").replaceChildren();
   render();
@@ -34,7 +35,7 @@ function route() {
   if (opened) {
     $("detail").scrollTop = 0;
     $("detail").querySelector("h2").focus({preventScroll: true});
-  } else if (wasOpen && opener?.isConnected) opener.focus({preventScroll: true});
+  } else if (wasOpen && openedFrom?.isConnected) openedFrom.focus({preventScroll: true});
   fetchDetail();
 }
 
@@ -50,7 +51,8 @@ function renderDetail(at) {
   openRow?.classList.remove("open");
   if (!opened) return;
   const {kind, names, hash} = opened;
-  openRow = document.querySelector(`section a.name[href="${CSS.escape(hash)}"]`)?.parentElement;
+  const link = `:is(#services, #nodes) a.name[href="${CSS.escape(hash)}"]`;
+  openRow = document.querySelector(link)?.parentElement;
   openRow?.classList.add("open");
   const describe = {service: serviceDetail, instance: instanceDetail, node: nodeDetail}[kind];
   const parts = view.isOnRecord ? describe(at, ...names) : [stateLine(NEUTRAL, "Not on record")];
@@ -64,7 +66,12 @@ function renderDetail(at) {
 }
 
 const stateLine = (level, text) =>
-  el("p", {class: level >= IMPAIRED ? "state bad" : "state"}, text);
+  el(
+    "p",
+    {class: level >= IMPAIRED ? "state bad" : "state"},
+    isLastKnown() && "Last known: ",
+    text,
+  );
 const mono = text => el("span", {class: "mono"}, text);
 const tagElements = tags => tags.map(tag => el("span", {class: "tag"}, tag));
 const underlinedLink = (kind, name) => el("a", {href: path(kind, name)}, el("u", {}, name));
@@ -86,7 +93,7 @@ function facts(entries) {
 
 function maintenanceText(maint) {
   if (!maint) return "";
-  return `${maint.reason ?? "on"}${maint.until ? `, until ${stamp(Date.parse(maint.until))}` : ""}`;
+  return [maint.reason ?? "on", untilText(endOf([maint]), now())].filter(Boolean).join(", ");
 }
 
 /** The latest of some events, newest first. `isNamed`: each line names its instance. */
@@ -150,10 +157,13 @@ function instanceRows(cells, other, at) {
       ),
     );
   });
-  const lost = cells.filter(it => it.event).length;
+  const held = cells.filter(it => !it.event).length;
+  const stopped = cells.filter(it => it.state === "stopped").length;
+  const lost = cells.length - held - stopped;
   const counts = [
-    lost < cells.length && plural(cells.length - lost, "instance"),
+    held && plural(held, "instance"),
     lost && `${lost} lost`,
+    stopped && `${stopped} stopped`,
   ];
   const rest = cells.length - rows.length;
   return part(
@@ -166,14 +176,15 @@ function instanceRows(cells, other, at) {
 
 /** The shares of a service, unless all its instances are alike. */
 function shareTable(service) {
-  const groups = shares(service);
+  const groups = shares(view, service);
   if (groups.length < 2) return null;
   const head = ["Tags", "State", "Weight", "Instances", "Share"].map(it => el("th", {}, it));
-  const rows = groups.slice(0, SHARES_MAX).map(({tags, state, weight, count, share}) => {
+  const hasRow = (group, place) => place < SHARES_MAX || group.isRuled;
+  const rows = groups.filter(hasRow).map(({tags, state, weight, count, share}) => {
     const values = [state, `${weight}`, `${count}`, percent(share)].map(it => el("td", {}, it));
     return el("tr", {}, el("td", {}, ...(tags.length ? tagElements(tags) : ["none"])), ...values);
   });
-  const rest = groups.slice(SHARES_MAX);
+  const rest = groups.filter((group, place) => !hasRow(group, place));
   const others = `and ${plural(
     sum(rest, it => it.count),
     "more instance",
@@ -197,16 +208,18 @@ function serviceDetail(at, name) {
     view.log.filter(it => subjectOf(it).service === name),
     {isNamed: true},
   );
-  if (!service) return [stateLine(WELL, "No instance"), events];
-  const {level, usable, cells} = service.verdict;
+  const rules = rulesPart(rulesOf(view, "service", name, service?.verdict.cells ?? []), at);
+  if (!service) return [stateLine(WELL, "No instance"), rules, events];
+  const {level, usable, cells, isStopped} = service.verdict;
   const text = !usable
     ? "No instance is usable"
     : usable < cells.length
       ? `${usable} of ${cells.length} instances are usable`
       : "All instances are usable";
   return [
-    stateLine(level, text),
-    ...because(service.verdict, at).map(parts => el("p", {class: "soft"}, ...parts)),
+    stateLine(level, isStopped ? "Stopped" : text),
+    ...because(service.verdict, at, REMARKS_MAX).map(parts => el("p", {class: "soft"}, ...parts)),
+    rules,
     shareTable(service),
     instanceRows(cells, "node", at),
     events,
@@ -238,7 +251,8 @@ function instanceDetail(at, service, id, node) {
       ["Address", mono(endpoint(it))],
       ["Service", underlinedLink("service", service)],
       ["Node", underlinedLink("node", node)],
-      ["Traffic", maintenanceText(it.paused && {...it.paused, reason: pauseText(it)})],
+      ["Maintenance", maintenanceText(it.own_maint)],
+      ["Node maintenance", maintenanceText(it.node_maint)],
       ["Weight", it.weights && `${it.weights.passing}, with a warning ${it.weights.warning}`],
       ["Owner", actor(it.owner)],
       ["Program", it.owner?.exe],
@@ -254,6 +268,10 @@ function instanceDetail(at, service, id, node) {
       ["Meta", pairs(it.meta).join("\n")],
       ["Registered", `${stamp(registeredAt)}, ${span(at - registeredAt)} ago`],
     ]),
+    rulesPart(
+      view.rules.filter(rule => selects(rule, it)),
+      at,
+    ),
     checks.length > 0 &&
       part("checks", "Health checks", el("ul", {class: "story"}, ...checks.map(checkLine))),
     story(events, {isNamed: false}),
@@ -290,8 +308,9 @@ function nodeDetail(at, node) {
     it.verdict.cells.filter(cell => cell.it.node === node),
   );
   const state = member?.state ?? why?.state;
+  const rules = rulesPart(rulesOf(view, "node", node, cells), at);
   if (!state && !cells.length)
-    return [stateLine(IMPAIRED, "There is no such node in this cluster.")];
+    return [stateLine(IMPAIRED, "There is no such node in this cluster."), rules];
   return [
     stateLine(
       NODE_LEVEL[state] ?? NOTABLE,
@@ -304,6 +323,7 @@ function nodeDetail(at, node) {
       ["Labels", pairs(member?.labels).join("\n")],
       ["Version", member?.version],
     ]),
+    rules,
     why?.evidence && part("evidence", "Evidence", evidenceFacts(why.evidence)),
     turnList(view.turns.filter(it => it.node === node)),
     instanceRows(cells, "service", at),

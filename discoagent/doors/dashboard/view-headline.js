@@ -5,7 +5,7 @@ const ICON_COLOURS = ["1c8577", "b26a00", "c22f16", "c22f16"]; // by level
 function renderHeadline(services, at) {
   const isOld = !saved && currency() !== "live";
   const shown = headline(view, services, at);
-  const isMarked = isOld && !view.isPast;
+  const isMarked = isLastKnown();
   setText($("headline"), isMarked ? `Last known: ${shown.text}` : shown.text);
   const look =
     shown.level >= IMPAIRED

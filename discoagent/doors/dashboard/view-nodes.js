@@ -8,7 +8,13 @@ function renderNodes(services, at) {
     for (const {node} of service.items.values()) counts.set(node, (counts.get(node) ?? 0) + 1);
   }
   const rank = it =>
-    it.state === "left" ? -1 : it.level === NEUTRAL ? (it.maint ? 0.5 : 0) : it.level;
+    it.state === "left"
+      ? -1
+      : it.level === NEUTRAL
+        ? it.state === "unknown" && !it.maint
+          ? 0
+          : 0.5
+        : it.level;
   const byNode = byName(it => it.node);
   shownNodes = filterNodes(view, services, words)
     .map(it => ({...it, ...nodeVerdict(view, it, at)}))

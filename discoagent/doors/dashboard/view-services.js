@@ -49,13 +49,14 @@ const serviceRow = ({name}) =>
 
 function updateServiceRow(row, name) {
   const {verdict, hasRoom} = row;
-  const {level, usable, cells} = verdict;
+  const {level, usable, cells, isStopped} = verdict;
+  const total = isStopped ? 0 : cells.length;
   const [sign, link, count, cellList] = row.children;
   setClass(row, `row ${LEVEL_CLASS[level]}`);
   setClass(sign, signClass(level));
-  setText(count, usable === cells.length ? `${usable}` : `${usable}/${cells.length}`);
-  count.title = `${usable} usable of ${cells.length}`;
-  link.setAttribute("aria-label", `${name}, ${usable} of ${cells.length} usable`);
+  setText(count, usable === total ? `${usable}` : `${usable}/${total}`);
+  count.title = `${usable} usable of ${total}`;
+  link.setAttribute("aria-label", `${name}, ${usable} of ${total} usable`);
   renderCells(cellList, cells, hasRoom && cells.length <= LABELS_MAX);
 }
 

@@ -44,7 +44,7 @@ function renderStrip() {
   const slider = $("at");
   if (moment !== null && document.activeElement === slider) return; // the user holds it
   slider.max = seconds;
-  slider.value = seconds - (now() - shownTime()) / 1000;
+  slider.value = seconds - (now() - (moment ?? now())) / 1000;
 }
 
 function drawBins(bins, {seconds, binSeconds, most}) {

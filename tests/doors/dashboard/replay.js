@@ -13,9 +13,11 @@ for (const filename of scripts) {
   vm.runInContext(fs.readFileSync(filename, "utf8"), context, {filename});
 }
 
-/** Runs in the context. A moment of null is the present. */
+/** Runs in the context. A moment of null is the present. `laterWhy` has further answers
+    of `why`, as a live page gets them. */
 function replay() {
   const present = Present.fromSaved(data);
+  for (const [node, why] of data.laterWhy ?? []) present.takeEvidence(node, why);
   return moments.map(moment => {
     const view = moment === null ? present : present.viewAt(moment);
     const at = moment ?? Date.parse(data.at);
@@ -28,12 +30,19 @@ function replay() {
       level: verdict.level,
       cells: Object.fromEntries(verdict.cells.map(({it, state}) => [nameOf(it), state])),
       why: because(verdict, at).flat().join(""),
-      shares: shares(view.services.get(name)),
+      shares: shares(view, view.services.get(name)).map(it => ({...it, text: percent(it.share)})),
     });
+    const held = all.flatMap(it => [...it.items.values()]);
+    const selectedBy = rule => held.filter(it => selects(rule, it)).length;
     return {
       ...headline(view, all, at),
       services: Object.fromEntries(services.map(it => [it.name, describe(it)])),
       nodes: Object.fromEntries(nodes.map(it => [it.node, nodeVerdict(view, it, at)])),
+      rules: view.rules
+        .filter(it => ruleFits(it, words))
+        .map(it => ({...it, command: endCommand(it), selected: selectedBy(it)})),
+      caveat: rulesCaveat(view),
+      turns: view.turns.map(it => `${it.node} ${it.after}`),
       opens: bestMatch(services, nodes, words),
       groups: view.feed.groups.map(it => ({...describeGroup(it), events: it.events})),
       lines: feedLines(view, words, {isUnfolded: true}),

@@ -33,7 +33,12 @@ def saved_page(socket: str) -> str:
 
 def saved_data(socket: str) -> Any:
     """Return the data in that page."""
-    (text,) = re.findall(r'id="snapshot">(.*?)</script>', saved_page(socket), re.DOTALL)
+    return data_in(saved_page(socket))
+
+
+def data_in(html: str) -> Any:
+    """Return the data in a saved page."""
+    (text,) = re.findall(r'id="snapshot">(.*?)</script>', html, re.DOTALL)
     return json.loads(text)
 
 

@@ -253,6 +253,7 @@ def saved(host: Host, file: Path, datacenters: Sequence[Datacenter] = (), **othe
             | {"at": ago(60), "seen_at": ago(60)},
         ],
         "why": {},
+        "traffic": {"rules": [], "missing": []},
         "datacenters": [it.to_json() for it in datacenters],
         **other,
     }
@@ -321,7 +322,10 @@ def test_the_slider_spans_the_record(host: Host, browser: Browser, tmp_path: Pat
 def test_accessibility(host: Host, browser: Browser, tmp_path: Path, scheme: str) -> None:
     """axe finds no missing label, low contrast or lost focus: whole, with a detail, on a phone."""
     axe = pytest.importorskip("axe_playwright_python.sync_playwright")
-    address = saved(host, tmp_path / "page.html")
+    rule = {"action": "pause", "service": "sick", "tags": ["v2"], "node": None, "weight": None}
+    rule |= {"reason": "500s", "by": "root on a", "at": ago(90), "until": None, "instances": 0}
+    traffic = {"rules": [rule], "missing": [{"node": "b", "why": "silent"}]}
+    address = saved(host, tmp_path / "page.html", traffic=traffic)
     for width, opens in ((1440, ""), (1440, "#service/sick"), (390, ""), (390, "#node/a")):
         size = {"width": width, "height": 800}
         with opened(browser, address + opens, viewport=size, color_scheme=scheme) as page:

@@ -6,10 +6,13 @@ from typing import Any
 import pytest
 
 from discoagent import Check, Disco
+from discoagent.cli.commands import export
+from discoagent.errors import TimeoutExpired
 from discoagent.model.instance import rfc3339
 from tests.agent.harness import Cluster
 from tests.doors.dashboard.changes import away, killed_afterwards
-from tests.doors.dashboard.replay import moment, replay, saved_data, shown
+from tests.doors.dashboard.replay import data_in, moment, replay, saved_data, shown
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -122,6 +125,72 @@ def test_traffic_rules_show_their_author_and_their_shares(cluster: Cluster, a: D
     ]
 
 
+def test_a_pause_neither_hides_a_check_nor_ends_unexplained(cluster: Cluster, a: Disco) -> None:
+    a.register("web", id="1", port=80, static=True, check=Check.ttl("1h", initial="passing"))
+    a.pause_traffic("web", force=True, duration="1h")
+    a.ttl("web/1", "fail")
+    failing = moment()
+    a.ttl("web/1", "pass")
+    a.resume_traffic("web")
+    a.pause_traffic("web", force=True, duration="1s")
+    wait_until(lambda: a.list("web"))
+
+    past, present = replay(saved(cluster), [failing, None])
+    assert past["services"]["web"]["why"].endswith("; check ttl does not pass")
+    assert past["caveat"] == "Rules that have ended or changed since are not on record."
+    assert [text for _, text, _ in lines(present) if not text.startswith("paused by")][1:] == [
+        "check ttl does not pass, still paused",
+        "checks pass, still paused",
+        "resumed",
+        "pause expired",
+    ]
+
+
+def test_a_page_is_saved_without_unknown_rules(a: Disco, monkeypatch) -> None:
+    def fail(_):
+        raise TimeoutExpired("no answer")
+
+    def caveat():
+        return shown(data_in(export._page(a).decode()))["caveat"]
+
+    assert caveat() == ""
+    monkeypatch.setattr(Disco, "traffic", fail)
+    assert caveat().startswith("The traffic rules are unknown: ")
+
+
+def test_a_stopped_service_stays_for_an_hour(cluster: Cluster, a: Disco) -> None:
+    for service, name in (("job", "1"), ("web", "1"), ("web", "2")):
+        a.register(service, id=name, port=80, static=True)
+    a.deregister("job/1")
+    a.deregister("web/1")
+    data = saved(cluster)
+
+    page = shown(data)
+    assert (verdict(page), page["deck"]) == (CALM, "No failure is on record. Stopped: job.")
+    assert [it["cells"] for it in page["services"].values()] == [
+        {"job/1@a": "stopped"},
+        {"web/2@a": "passing"},
+    ]
+    assert "Lost" not in {it["label"] for it in page["figures"]}
+    assert list(shown(data | {"at": rfc3339(moment() + 3_600_000)})["services"]) == ["web"]
+
+
+def test_the_filter_finds_maintenance_and_reasons(cluster: Cluster, a: Disco) -> None:
+    for service in ("cart", "db", "web"):
+        a.register(service, id="1", port=80, static=True)
+    a.maint("db/1", reason="new disk")
+    a.pause_traffic("cart", reason="Ticket 4711", force=True)
+    data = saved(cluster)
+
+    def found(word: str) -> tuple[list[str], list[str]]:
+        page = shown(data, word)
+        return list(page["services"]), [it["command"] for it in page["rules"]]
+
+    assert found("maintenance") == (["cart", "db"], [])
+    assert found("disk") == (["db"], [])
+    assert found("ticket") == (["cart"], ["discoctl traffic resume cart"])
+
+
 def test_what_ends_while_the_agent_is_away_stays(cluster: Cluster, b: Disco) -> None:
     """An instance that was learnt together with it is no replacement."""
     for name in ("1", "2"):
@@ -232,6 +301,12 @@ def test_a_node_explains_a_loss_only_until_it_is_back(lost: LostNode) -> None:
     past, present = replay(lost.data, [lost.ago(30), None])
     assert past["deck"] == "1 on b lost 30 s ago: b is down. Down: b."
     assert present["deck"].endswith(": b came back without it.")
+
+
+def test_a_state_whose_time_varies_is_listed_once(lost: LostNode) -> None:
+    later = [it | {"at": rfc3339(lost.ago(60) + 1)} for it in lost.changes]
+
+    assert shown(lost.data | {"laterWhy": [["b", {"changes": later}]]})["turns"] == ["b down"]
 
 
 def test_a_kept_instance_is_usable_and_says_why(lost: LostNode) -> None:

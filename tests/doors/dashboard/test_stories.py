@@ -9,8 +9,9 @@ import pytest
 
 from discoagent import Check, Disco
 from tests.agent.harness import Cluster
+from tests.cli.ctl import ctl
 from tests.doors.dashboard.changes import away
-from tests.doors.dashboard.replay import moment, replay, saved_data
+from tests.doors.dashboard.replay import moment, replay, saved_data, shown
 from tests.soak import in_soak
 from tests.waiting import wait_until
 
@@ -18,7 +19,9 @@ pytestmark = pytest.mark.thorough
 
 STEPS = 60
 RESTARTS = 2
+STEPS_PER_PAGE = 20  # a page has only the rules of its present, so several are saved
 SERVICES = ("api", "db", "web")
+TAGS = ("blue", "green")
 REPORTS = ("pass", "pass", "pass", "warn", "fail")
 
 
@@ -36,8 +39,13 @@ class Story:
     def __init__(self, cluster: Cluster, clients: dict[str, Disco], seed: int) -> None:
         self._cluster, self._clients = cluster, clients
         self._random = random.Random(seed)
+        self.faults_of_rules: list[str] = []
 
     def play(self) -> list[Truth]:
+        for number in range(self._random.randint(9, 12)):  # about as many tag sets as are shown
+            self._register(
+                "a", STEPS + number, service="web", check=Check.ttl("1h", initial="passing")
+            )
         restarts = self._random.sample(range(10, STEPS), RESTARTS)
         truths = []
         for step in range(STEPS):
@@ -46,16 +54,31 @@ class Story:
             services = self._clients["a"].services()
             counts = {it["service"]: (it["total"], it["usable"]) for it in services}
             truths.append(Truth(moment(), counts, vanished))
+            if (step + 1) % STEPS_PER_PAGE == 0:
+                self.faults_of_rules += faults_of_rules(self._cluster["a"].socket)
         return truths
 
     def _agree(self) -> bool:
         a, b = ([it.to_json() for it in disco.list(all=True)] for disco in self._clients.values())
         return a == b
 
-    def _register(self, node: str, step: int, **options: Any) -> str:
-        service = self._random.choice(SERVICES)
+    def _register(self, node: str, step: int, service: str = "", **options: Any) -> str:
+        service = service or self._random.choice(SERVICES)
+        options = {"tags": [self._random.choice(TAGS), f"host{step}"], **options}
         disco = self._clients[node]
         return disco.register(service, id=f"i{step}", port=80, static=True, **options).name
+
+    def _steer(self, disco: Disco) -> None:
+        choice = self._random.choice
+        service, selector = choice(SERVICES), {"tag": choice(TAGS), "node": choice((None, "a"))}
+        rules = [it for it in disco.traffic()["rules"] if it["action"] == "pause"]
+        if rules and self._random.random() < 0.3:
+            rule = choice(rules)
+            disco.resume_traffic(rule["service"], tag=rule["tags"], node=rule["node"])
+        elif self._random.random() < 0.3:
+            disco.pause_traffic(service, **selector, force=True, in_advance=True, duration="1h")
+        else:
+            disco.weight_traffic(service, choice((1, 3, 19)), **selector, in_advance=True)
 
     def _change(self, step: int) -> None:
         choice = self._random.choice
@@ -73,13 +96,14 @@ class Story:
             lambda: disco.drain(name),
             lambda: disco.update(name, weight=choice((1, 10, 190))),
             lambda: disco.deregister(name),
+            *[lambda: self._steer(disco)] * 3,
         ]
         choice(changes)()
 
     def _restart(self, step: int) -> str:
         """End a usable instance of `b` while the agent of `a` is away, and return its name."""
         self._clients["b"].maint(on=False)
-        name = self._register("b", step)
+        name = self._register("b", step, tags=[])  # no rule selects it
         wait_until(self._agree)
         with away(self._cluster, "a"):
             self._clients["b"].deregister(name)
@@ -112,11 +136,40 @@ def faults_of_the_feed(groups: list[Any]) -> list[str]:
     return faults
 
 
+def faults_of_rules(socket: str) -> list[str]:
+    """Compare the rules and shares of a new page with those of `discoctl traffic list`."""
+    page, env = shown(saved_data(socket)), {"DISCO_SOCKET": socket}
+    rules = ctl("traffic", "list", "-o", "json", env=env).json["rules"]
+    on_page = [
+        {key: it[key] for key in rules[0]} | {"instances": it["selected"]} for it in page["rules"]
+    ]
+    faults = [] if sorted(on_page, key=str) == sorted(rules, key=str) else [f"rules: {on_page}"]
+    for name, service in page["services"].items():
+        table = ctl("traffic", "list", name, env=env).out.partition("SHARE\n")[2]
+        printed = sorted(line.replace(",", " ").split() for line in table.splitlines())
+        rows = [
+            [
+                name,
+                *it["tags"],
+                it["state"],
+                f"{it['weight']}",
+                f"{it['count']}",
+                it["text"],
+            ]
+            for it in service["shares"]
+        ]
+        if sorted(rows) != printed:
+            faults.append(f"shares: {sorted(rows)}, not {printed}")
+    return faults
+
+
 def faults_at(truth: Truth, page: Any, states: dict[str, str]) -> list[str]:
     services = page["services"]
     counts = {name: (it["total"], it["usable"]) for name, it in services.items() if it["total"]}
     cells = {name: state for it in services.values() for name, state in it["cells"].items()}
-    held = {name: state for name, state in cells.items() if state not in ("gone", "lost")}
+    held = {
+        name: state for name, state in cells.items() if state not in ("gone", "lost", "stopped")
+    }
     is_up = all(usable for _, usable in truth.counts.values())
     rules = {
         "counts": counts == truth.counts,
@@ -130,10 +183,11 @@ def faults_at(truth: Truth, page: Any, states: dict[str, str]) -> list[str]:
 
 @pytest.mark.parametrize("seed", [0, 1, *map(in_soak, range(2, 20))])
 def test_the_page_agrees_with_its_agent(cluster: Cluster, a: Disco, b: Disco, seed: int) -> None:
-    truths = Story(cluster, {"a": a, "b": b}, seed).play()
+    story = Story(cluster, {"a": a, "b": b}, seed)
+    truths = story.play()
     pages = replay(saved_data(cluster["a"].socket), [it.at for it in truths])
 
-    faults = faults_of_the_feed(pages[-1]["groups"])
+    faults = story.faults_of_rules + faults_of_the_feed(pages[-1]["groups"])
     for truth, page in zip(truths, pages, strict=True):
         then = a.at(datetime.fromtimestamp(truth.at / 1000, UTC), all=True)
         faults += faults_at(truth, page, {it.name: it.state for it in then})
