@@ -21,6 +21,7 @@ EXEMPT = {
     "doors/containers/reconciler.py": (1, "the next round reads their results"),
     "doors/dns/waiting.py": (1, "it answers one query, which must not end the door"),
     "doors/follower.py": (1, "`run` awaits them"),
+    "doors/http/traffic.py": (1, "the requests that share the call await it"),
     "doors/program.py": (1, "`until_first` awaits them"),
     "doors/remote.py": (1, "the requests that share the call await it"),
     "doors/xds/dispatcher.py": (1, "a TaskGroup awaits them"),
