@@ -29,6 +29,7 @@ WATCH_BATCH_BYTES = 128 * 1024  # complete at this size: a client holds `WATCH_C
 WATCH_PENDING_MAX = 100_000  # one process may end with that many metas, all at once
 DOOR_TROUBLES_MAX = 32  # in one report
 DOOR_TROUBLE_BYTES_MAX = 1_024  # of a text, and of a remedy
+LOOKUP_REPORT_ROWS = 500  # in one request
 
 Frames = Generator[bytes | None, None, Sequence[bytes]]
 """The frames of a long answer, produced as the client reads them; the last ones are returned.

@@ -7,7 +7,7 @@ Its modules import each other lazily, because quick commands must not load them 
 # mypy: implicit-reexport
 
 from discoagent import syscalls
-from discoagent.client import prometheus
+from discoagent.client import lookups, prometheus
 from discoagent.client._sync import polling, resolver
 from discoagent.client._sync.client import Disco
 from discoagent.client._sync.handles import Registration, Track

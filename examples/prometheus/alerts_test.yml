@@ -251,3 +251,56 @@ tests:
               summary: h7 is not back from its turn at maintenance, so other hosts wait.
               runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#patch-and-reboot-a-host
       - { alertname: DiscoagentTurnStuck, eval_time: 9m }
+
+  - name: callers miss a service, beside a search list, a single miss, a missing tag and a full table
+    interval: 1m
+    input_series:
+      - series: discoagent_lookups_total{job="discoagent-agents", instance="a", service="legacy", via="dns", found="false"}
+        values: 0+3x6 2+3x13 41x10 # the agent restarts, and later the callers give up
+      - series: discoagent_lookups_total{job="discoagent-agents", instance="b", service="legacy", via="socket", found="false"}
+        values: 0+1x20 20x10
+      - series: discoagent_lookups_total{job="discoagent-agents", instance="a", service="(unknown)", via="dns", found="false"}
+        values: 0+100x30
+      - series: discoagent_lookups_total{job="discoagent-agents", instance="a", service="(others)", via="dns", found="false"}
+        values: 0+100x30
+      - series: discoagent_lookups_total{job="discoagent-agents", instance="a", service="once", via="socket", found="false"}
+        values: 0 1x29
+      - series: discoagent_lookups_total{job="discoagent-agents", instance="a", service="busy", via="http", found="true"}
+        values: 0+100x30
+      - series: discoagent_lookups_total{job="discoagent-agents", instance="a", service="web", via="dns", found="false"}
+        values: 0+100x30
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="web"}
+        values: 2x30
+    alert_rule_test:
+      - { alertname: DiscoagentServiceMissed, eval_time: 10m }
+      - alertname: DiscoagentServiceMissed
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents, service: legacy, severity: warning }
+            exp_annotations:
+              summary: Callers keep asking for legacy, which has no usable instance.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#callers-miss-a-service
+      - { alertname: DiscoagentServiceMissed, eval_time: 27m }
+
+  - name: a missed service is usable only in another cluster, and the targets have a label `service`
+    interval: 1m
+    input_series:
+      - series: discoagent_lookups_total{job="discoagent-agents-east", service="host", exported_service="db", found="false"}
+        values: 0+1x20
+      - series: discoagent_lookups_total{job="discoagent-agents-west", service="host", exported_service="db", found="false"}
+        values: 0+1x20
+      - series: discoagent_lookups_total{job="discoagent-agents-west", service="host", exported_service="(unknown)", found="false"}
+        values: 0+1x20
+      - series: discoagent_service_usable_instances{job="discoagent-cluster-east", service="db"}
+        values: 0x14 1x5
+      - series: discoagent_service_usable_instances{job="discoagent-cluster-west", service="host", exported_service="db"}
+        values: 1x20
+    alert_rule_test:
+      - alertname: DiscoagentServiceMissed
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents-east, service: db, severity: warning }
+            exp_annotations:
+              summary: Callers keep asking for db, which has no usable instance.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#callers-miss-a-service
+      - { alertname: DiscoagentServiceMissed, eval_time: 16m }

@@ -128,7 +128,7 @@ def test_a_real_agent_that_is_late():
                 os.kill(late.pid, signal.SIGCONT)
         assert status["overloaded_since"] is not None
         assert status["overload_delay_ms"] >= 2000 * TICK
-        metrics = prometheus.text(status).splitlines()
+        metrics = prometheus.exposition(prometheus.families(status)).splitlines()
         assert "discoagent_overloaded 1" in metrics
         assert f"discoagent_overload_delay_seconds {status['overload_delay_ms'] / 1000}" in metrics
         with late.raw() as raw:

@@ -26,6 +26,7 @@ CASES = {
 OPTIONS = {
     "ageing": ("full_tables", "ages"),
     "busy": ("cases", "seconds", "baseline"),
+    "counting": ("baseline",),
     "web_host": ("cases", "seconds", "baseline"),
     "interfaces": ("cases", "seconds", "baseline"),
     "links": ("cases", "seconds"),

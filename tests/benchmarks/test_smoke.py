@@ -19,6 +19,7 @@ from tests.benchmarks import (
     closed_tabs,
     consul,
     containers,
+    counting,
     crowd,
     datacenters,
     door_weight,
@@ -125,6 +126,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "containers": (
         partial(containers.main, containers=2, idle_seconds=0.1, deaths=0),
         ["2 containers, share of a core", "2 containers, memory"],
+    ),
+    "counting": (
+        partial(counting.main, answers=5, rounds=1, rows=10),
+        ["DNS, from the cache", "/v1/instances", "with 10 rows", "/metrics then"],
     ),
     "crowd": (
         partial(crowd.main, agents=3, seconds=1.0, settle=0.1),

@@ -98,6 +98,7 @@ CASES: list[tuple[str, str, str, int]] = [
     ("dashboard --out page.html", "bundle", ONE, 0),
     ("log-level", "log-level", ONE, 0),
     ("metrics", "metric", ARRAY, 0),
+    ("lookups", "lookups", ONE, 0),
     ("keygen cluster.key", "key", ONE, 0),
     ("keys status", "node-keys", ARRAY, 0),
     ("init agent.toml", "step", ARRAY, 0),

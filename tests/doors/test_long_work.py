@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from discoagent.client.lookups import LookupBatch
 from discoagent.client.prometheus import targets
 from discoagent.doors import instances, turns
 from discoagent.doors.http import answers
@@ -112,7 +113,7 @@ def test_the_endpoints_of_xds():
     retention.lost_rows = lambda _: []
     catalog = Catalog(retention)
     session, names = (
-        Session(catalog, eject=False),
+        Session(catalog, LookupBatch(), eject=False),
         frozenset({"web", "t.web", "db", "T.db", "x.db"}),
     )
 

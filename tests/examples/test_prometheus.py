@@ -230,3 +230,22 @@ def test_a_datacenter_stays_unreachable_without_a_gateway_unless_retired(
         lost["here"] = None  # the label of the targets, in the alert for the unobserved cluster
 
     timeline.check(tmp_path, "datacenter", lost, [*planned, "own"])
+
+
+@pytest.mark.doors
+def test_the_query_for_a_retirement_names_the_recent_users_and_the_overflow(tmp_path):
+    """A single lookup counts too, although its counter never rises. Days are minutes here."""
+    (query,) = re.findall(r"(?s)```promql\n(.*?)```", (MANUAL / "runbooks.md").read_text())
+    query = query.replace("30d", "30m").replace("86400", "60")
+    last, hour = "discoagent_last_lookup_timestamp_seconds", 3600 // STEP + 1
+    users = [{"service": "legacy", "caller": it} for it in ("once", "watching")]
+    users.append({"service": "(others)"})
+    inputs = [
+        series(last, users[0], [None] * 160 + [2_400] * 10),
+        series("discoagent_followers", users[1], [1] * hour),
+        series(last, users[2], [None] * 200 + [3_000] * 40),
+        series(last, {"service": "legacy", "caller": "changed"}, [60] * hour),
+        series(last, {"service": "web", "caller": "busy"}, [it * STEP for it in range(hour)]),
+    ]
+
+    evaluate(tmp_path, inputs, [expectation(f"({query}) > bool 0", 3600, users)])

@@ -86,6 +86,7 @@ class Planted(ExitStack):
             with Disco(self.a.socket, timeout=DEADLINE) as disco:
                 self._plant_in_files(disco)
                 self._plant_by_requests(disco)
+                self._plant_in_lookups(disco)
                 wait_until(lambda: _has_run_everything(disco))
             with self.a.raw() as raw:
                 nodes = raw.ask("converged", wait_ms=round(DEADLINE * 1000))["nodes"]
@@ -168,6 +169,13 @@ class Planted(ExitStack):
         disco.untrack(ROOM, disco.track(ROOM, "s3cret-group-former-key").ref)
         with self.a.raw() as raw:
             raw.ask("change-keys", action="install", key=self._keys["installed"].word)
+
+    def _plant_in_lookups(self, disco):
+        """A resolver's search list turns any host name that a user visits into such a name."""
+        self.dns.ask("s3cret-host-visited.service")
+        ask(self.http.port, "/v1/health/service/s3cret-host-asked")
+        disco.list("s3cret-host-listed")
+        wait_until(lambda: len(self.secrets_in(repr(disco.lookups()).encode())) == 3)
 
     def secrets_in(self, data):
         """Return the names of the secrets that these bytes have, in any form that we use."""

@@ -204,6 +204,8 @@ OPERATIONS = {
     "node-ttl": [{"word": "pass"}],
     "reload": [{"dry_run": True}],
     "door-troubles": [{"door": "dns", "troubles": []}],
+    "lookups": [{}, {"unknown_names": True}],
+    "report-lookups": [{"via": "socket", "rows": [["web", 1, 0, 0]]}],
     "forget": [{"node": "a"}],
     "change-keys": [{"action": "use", "key": "0" * 16}],
     "traffic": [{}],
@@ -234,7 +236,7 @@ def read_operations(agent):
 
 READING_COMMANDS = {
     **{it: [""] for it in ("services", "members", "datacenters", "status", "ping", "converged")},
-    **{it: [""] for it in ("doctor", "metrics", "monitor", "log-level", "version")},
+    **{it: [""] for it in ("doctor", "metrics", "lookups", "monitor", "log-level", "version")},
     "list": ["--all", "--all -o wide"],
     "resolve": ["web"],
     "get": [f"{it}@a" for it in INSTANCES],

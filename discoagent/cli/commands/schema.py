@@ -77,6 +77,7 @@ OUTPUTS = (
     JsonOutput("traffic pause|resume|weight|unweight", "traffic-change"),
     JsonOutput("why NODE", "why"),
     JsonOutput("why ID", "recorded", ARRAY),
+    JsonOutput("lookups", "lookups"),
     JsonOutput("history", "recorded", ARRAY),
     JsonOutput("at TIME list", "instance", ARRAY),
     JsonOutput("doctor", "diagnosis", ARRAY),

@@ -1,10 +1,10 @@
 """The answers that the DNS door gives again. Pure, but for the random order."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from random import random
 from typing import NamedTuple
 
-from discoagent.doors.dns.hosts import Version
+from discoagent.doors.dns.hosts import Hosts, Version
 
 CACHED_BYTES_MAX = 2 << 20
 CACHED_OVERHEAD = 600  # bytes that a question takes beside its own and those of its answer
@@ -55,6 +55,8 @@ class _Held(NamedTuple):
     version: Version
     size: int
     answer: Answer
+    service: str
+    found: bool
 
 
 class AnswerCache:
@@ -64,24 +66,33 @@ class AnswerCache:
     questions none would stay until it is asked again.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, count: Callable[[str, bool], None]) -> None:
+        """`count` gets the service of each answer that is given again, and whether it has hosts."""
+        self._count = count
         self._answers: dict[Asked, _Held] = {}
         self._bytes = self._refused = 0
 
     def get(self, query: Asked) -> bytes | None:
         """Return the answer in a new order, or None if there is no current one."""
         held = self._answers.get(query)
-        return held.answer.reordered() if held is not None and held.version.current else None
+        if held is None or not held.version.current:
+            return None
+        self._count(held.service, held.found)
+        return held.answer.reordered()
 
-    def add(self, query: Asked, version: Version, answer: Answer) -> None:
-        """Keep an answer if there is room for it."""
+    def add(self, query: Asked, hosts: Hosts, answer: Answer) -> None:
+        """Keep an answer with these hosts if they have a version, and there is room for it."""
+        if hosts.version is None or hosts.service is None:
+            return
         if (held := self._answers.pop(query, None)) is not None:
             self._bytes -= held.size
         records = (*answer.records, *answer.glue.values())
         size = sum(map(len, (query[0], answer.head, *records, answer.tail)))
         size += CACHED_OVERHEAD + RECORD_OVERHEAD * len(records)
         if self._bytes + size <= CACHED_BYTES_MAX:
-            self._answers[query] = _Held(version, size, answer)
+            self._answers[query] = _Held(
+                hosts.version, size, answer, hosts.service, hosts.has_instances
+            )
             self._bytes += size
             return
         self._refused += size

@@ -12,8 +12,10 @@ from itertools import accumulate
 from aiohttp import web
 
 from discoagent.client import prometheus
+from discoagent.client.lookups import unsorted_lookups_call
 from discoagent.client.prometheus import Family, Sample
 from discoagent.doors.follower import Follower
+from discoagent.doors.turns import in_turns
 from discoagent.errors import DiscoError
 from discoagent.model.datacenter import Datacenter
 
@@ -69,8 +71,17 @@ class Metrics:
             with suppress(DiscoError):  # the other metrics are still worth an answer
                 datacenters = await self._datacenters.fetch()
             families += prometheus.families(follower.status, datacenters)
-        text = prometheus.exposition([*families, *self._families()]) + self._histogram()
+            with suppress(DiscoError):
+                families += await self._lookups()
+        lines = prometheus.exposition_lines([*families, *self._families()])
+        text = "".join([it async for it in in_turns(lines)]) + self._histogram()
         return web.Response(body=text.encode(), headers={"Content-Type": prometheus.TEXT_TYPE})
+
+    async def _lookups(self) -> list[Family]:
+        metrics = prometheus.LookupMetrics()
+        async for row in in_turns(await self._follower.ask(unsorted_lookups_call())):
+            metrics.add(row)
+        return metrics.families()
 
     def _families(self) -> Iterator[Family]:
         codes: list[Sample] = [

@@ -38,7 +38,9 @@ class Dispatcher:
         """Apply a request. Raises StreamError."""
         request = messages.read_request(message)
         if stream not in self._sessions:
-            self._sessions[stream] = Session(self._catalog, eject=self._eject)
+            self._sessions[stream] = Session(
+                self._catalog, self._follower.lookups, eject=self._eject
+            )
         session = self._sessions[stream]
         if request.version and not self._instances.is_complete:
             self._resumed.add(stream)
@@ -60,6 +62,7 @@ class Dispatcher:
         self._resumed.discard(stream)
         if (session := self._sessions.pop(stream, None)) is not None:
             self._names_bytes -= session.names_bytes
+            session.followed.clear()
 
     def plain_answer(self) -> bytes:
         """Return the answer to a request in HTTP/1, by which `doctor` recognises the door."""

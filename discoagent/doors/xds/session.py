@@ -8,9 +8,11 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
 
+from discoagent.client.lookups import LookupBatch
 from discoagent.core.names import is_name
 from discoagent.doors.xds import limits, messages, versions
 from discoagent.doors.xds.catalog import NO_SERVICE, Catalog, EndpointList, meanings
+from discoagent.doors.xds.followed import Followed
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS, Request
 
 # gRPC keeps an endpoint ejected even if it is the last one, so small services get no ejection.
@@ -88,8 +90,9 @@ class _Subscription:
 class Session:
     """The subscriptions of one stream."""
 
-    def __init__(self, catalog: Catalog, *, eject: bool) -> None:
+    def __init__(self, catalog: Catalog, lookups: LookupBatch, *, eject: bool) -> None:
         self._catalog, self._eject = catalog, eject
+        self.followed = Followed(lookups)
         self._listeners, self._clusters = _Subscription(), _Subscription()
         self._endpoints = _Subscription()
         # In the order of sending: a client needs a cluster before its endpoints.
@@ -136,6 +139,7 @@ class Session:
             for name in removed:
                 self.troubled.pop(name, None)
                 self._gathered.pop(name, None)
+            self.followed.remove(removed)
             self.inherited -= removed
             self._remote -= removed
             if is_first and not self._catalog.instances.is_complete:
@@ -242,6 +246,7 @@ class Session:
                 self._is_gathering = True
                 return None
             found = self._catalog.find(name)
+            self.followed.update(name, found)
             if not found.weights and name in self.inherited:
                 self._endpoints.settle(name)
                 continue

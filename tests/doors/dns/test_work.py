@@ -3,9 +3,10 @@
 import dns.message
 import pytest
 
+from discoagent.client.lookups import LookupBatch
 from discoagent.doors.dns import cache, service
 from discoagent.doors.dns.cache import Answer, AnswerCache
-from discoagent.doors.dns.hosts import Contents, Version
+from discoagent.doors.dns.hosts import Contents, Hosts, Version
 from discoagent.model.instance import ServiceEvent
 from tests.doors.dns.queries import opt, query
 from tests.doors.dns.zones import asked, instance, responder, zone_of
@@ -119,13 +120,13 @@ def test_a_repeated_query(monkeypatch, kind, count, payload, is_cached):
 def test_a_cache_of_half_the_size_gives_about_half_of_the_answers(monkeypatch):
     """And questions that come later get their place, too."""
     monkeypatch.setattr(cache, "CACHED_BYTES_MAX", 50 * 1_600)
-    held, version = AnswerCache(), Version()
+    held, hosts = AnswerCache(LookupBatch().count), Hosts(version=Version(), service="web")
 
     def hits(numbers):
         found = 0
         for key in [(b"%d" % it, True) for it in numbers] * 200:
             if held.get(key) is None:
-                held.add(key, version, Answer(bytes(1_000), [], {}, b""))
+                held.add(key, hosts, Answer(bytes(1_000), [], {}, b""))
             else:
                 found += 1
         return found / 200
@@ -136,9 +137,9 @@ def test_a_cache_of_half_the_size_gives_about_half_of_the_answers(monkeypatch):
 
 def test_a_service_that_keeps_changing_does_not_fill_the_cache(monkeypatch):
     monkeypatch.setattr(cache, "CACHED_BYTES_MAX", 5_000)
-    held, key = AnswerCache(), (b"web", True)
+    held, key = AnswerCache(LookupBatch().count), (b"web", True)
 
     for number in range(10):
         head = bytes([number]) * 1_000
-        held.add(key, Version(), Answer(head, [], {}, b""))
+        held.add(key, Hosts(version=Version(), service="web"), Answer(head, [], {}, b""))
         assert held.get(key) == head

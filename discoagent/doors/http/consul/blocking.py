@@ -29,6 +29,8 @@ class Answer(NamedTuple):
     headers: Mapping[str, str] = {}
     unshown: int = 0
     """A hash of what changes the index, although the body does not show it."""
+    lookup: tuple[str, bool] | None = None
+    """The service that was asked for, and whether the body has a usable instance of it."""
 
 
 Read = Callable[[web.Request, Query], Awaitable[Answer]]

@@ -7,7 +7,7 @@ from aiohttp import web
 
 from discoagent.consul import filters
 from discoagent.consul.names import service_name
-from discoagent.doors.http.answers import InstanceTexts, Query, array, dump
+from discoagent.doors.http.answers import EMPTY_ARRAY, InstanceTexts, Query, array, dump
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer
 from discoagent.doors.http.consul.nodes import Nodes
@@ -97,7 +97,9 @@ class Listing:
         if kept is not None and kept.as_of == index:
             return kept
         found = await self._selected(name, query)
-        answer = Answer(index, await self.array(found, query, fits or self.filter(query)))
+        body = await self.array(found, query, fits or self.filter(query))
+        has_usable = body != EMPTY_ARRAY and any(it.usable for it in found)
+        answer = Answer(index, body, lookup=(name, has_usable))
         if listed == self._nodes.look() and not query.one("near"):  # round trips have no index
             self._keep(asked, answer)
         return answer

@@ -1,0 +1,1 @@
+"""Counts which callers of this host use which services. Nothing is replicated or stored."""
