@@ -63,8 +63,9 @@ class TrafficRoute:
     async def _ask(self) -> bytes:
         version, began = self._version(), time.monotonic()
         body = dump(await self._follower.disco.traffic()) + b"\n"
-        rest = max(REST_FACTOR * (time.monotonic() - began), REST_SECONDS_MIN)
-        self._kept = _Kept(body, version, began + min(rest, REST_SECONDS_MAX))
+        now = time.monotonic()
+        rest = max(REST_FACTOR * (now - began), REST_SECONDS_MIN)
+        self._kept = _Kept(body, version, now + min(rest, REST_SECONDS_MAX))
         return body
 
     def _on_answered(self, task: asyncio.Task[bytes]) -> None:
