@@ -32,6 +32,8 @@ REQUESTS = [
     ("list", {"filter": 'service == "web" and port > 1'}),
     ("change-traffic", {"action": "weight", "service": "web", "weight": 2, "for_ms": 60_000}),
     ("traffic", {}),
+    ("report-lookups", {"via": "socket", "rows": [["unknown", 0, 1, 1]]}),
+    ("lookups", {"unknown_names": True}),
     ("take-turn", {"keep": {"web": 1_000}}),
     ("checks", {}),
     ("remove-check", {"id": "w1", "check": "own"}),

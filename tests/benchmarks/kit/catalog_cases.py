@@ -243,7 +243,7 @@ def command_cases() -> Iterator[Case]:
         yield Case(line, ONE, ("agent",), partial(command, line))
     for line in (
         *("list", "list -o json", "services", "members", "watch --count 0", "history -o json"),
-        *("at -1ms list", "sd prometheus", "dashboard --out -", "metrics"),
+        *("at -1ms list", "sd prometheus", "dashboard --out -", "metrics", "lookups"),
     ):
         yield Case(line, ALL, ("agent",), partial(command, line))
     yield Case("init", ONE, (), _init)
