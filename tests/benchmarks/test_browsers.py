@@ -7,6 +7,7 @@ from tests.benchmarks.kit import room_costs
 from tests.releases.known import PREVIOUS
 
 
+@pytest.mark.soak
 @pytest.mark.doors
 @pytest.mark.usefixtures("node_environment")
 @pytest.mark.timeout(600)

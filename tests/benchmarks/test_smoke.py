@@ -58,6 +58,7 @@ from tests.benchmarks.__main__ import main, names
 from tests.benchmarks.kit import catalog_cases, report
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY
+from tests.soak import in_soak
 
 pytestmark = pytest.mark.thorough
 
@@ -218,8 +219,11 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     ),
 }
 
+# Those whose figures the README and the manual use. A release runs the others with the soak.
+IN_CI = {"memory", "peers", "propagation", "scale"}
 
-@pytest.mark.parametrize("name", TINY)
+
+@pytest.mark.parametrize("name", [it if it in IN_CI else in_soak(it) for it in TINY])
 def test_a_benchmark_prints_its_figures(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Every figure is printed, and each with a goal has its result."""
     run, figures = TINY[name]
@@ -330,6 +334,7 @@ def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
     assert "collector tuned" in printed
 
 
+@pytest.mark.soak
 @pytest.mark.releases
 @pytest.mark.timeout(600)
 def test_the_benchmark_of_the_weight_of_doors(capsys: pytest.CaptureFixture[str]) -> None:

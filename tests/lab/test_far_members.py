@@ -107,7 +107,8 @@ def assert_quiet_rotation(cluster, directory):
     assert {tuple(it["installed"]) for it in nodes} == {(new.fingerprint,)}
 
 
-@pytest.mark.parametrize(("size", "rtt_ms"), [(2, 1200), soak(2, 1400), soak(3, 1400)])
+@pytest.mark.soak  # beyond the promised round trip
+@pytest.mark.parametrize(("size", "rtt_ms"), [(2, 1200), (2, 1400), (3, 1400)])
 def test_a_far_member_joins_and_returns_once(size, rtt_ms):
     with joined(size, Link(rtt_ms)) as (cluster, _):
         assert not [it for host in cluster.hosts for it in host.app.changes() if it.kind != "added"]

@@ -120,6 +120,7 @@ def test_on_the_wan_the_mtu_is_named_instead_of_the_key():
         until(lambda: lines(east, ":7802 answers"), "the end in the log")
 
 
+@pytest.mark.soak
 def test_a_slow_a_lossy_and_a_stopped_peer_are_not_told_to_check_the_mtu():
     """The three are separate clusters of two hosts, so that no third one can help out."""
     with Cluster(6) as cluster:

@@ -97,6 +97,7 @@ def test_a_broken_installation():
         assert starts_of_the_agent(host) == 1
 
 
+@pytest.mark.soak
 def test_a_mistyped_address():
     """It may also be a late one, so the agent goes on waiting, under its watchdog."""
     config = f'bind = "{ADDRESS}:7800"\ninsecure = true\n'
