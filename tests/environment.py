@@ -11,6 +11,7 @@ import tempfile
 REMOVED = (
     r"DISCO_(?!TEST_).*|DISCOAGENT_.*|CONSUL_.*|GRPC_XDS_.*|DOCKER_HOST|DJANGO_SETTINGS_MODULE",
     r"FORCE_COLOR|NO_COLOR|CLICOLOR.*|PY_COLORS|PYTHON_COLORS|COLUMNS|LINES|PAGER|LANGUAGE|LC_.*",
+    r"SUDO_USER",
     # Desktop terminals and CI runners are often systemd units.
     r"NOTIFY_SOCKET|INVOCATION_ID|JOURNAL_STREAM|WATCHDOG_.*|LISTEN_(PID|FDS)",
     r"PYTHONDONTWRITEBYTECODE",  # hundreds of processes would compile the same modules

@@ -4,6 +4,7 @@ import asyncio
 import os
 import pickle
 import pkgutil
+import pwd
 import warnings
 from collections.abc import Callable
 from functools import cache
@@ -19,6 +20,14 @@ from discoagent.errors import DiscoError
 from tests.agent.harness import AgentProcess, Raw
 
 OWNER, STRANGER = 4_001, 4_002
+
+
+def user_name() -> str:
+    """Return the user of the tests, as the author of a rule."""
+    try:
+        return pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        return f"uid {os.geteuid()}"
 
 
 def privileges(uid: int, policy: Policy | None = None) -> Privileges:

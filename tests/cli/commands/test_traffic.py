@@ -8,6 +8,7 @@ import pytest
 
 from discoagent.client import Disco
 from tests.agent.harness import STEADY, Cluster, scratch_directory, start_agent
+from tests.agent.users import user_name
 from tests.cli.ctl import ANSWER_SECONDS, ctl
 from tests.ports import free_address
 from tests.waiting import wait_until
@@ -45,7 +46,7 @@ def test_a_pause_on_another_node_and_its_end(ask, disco):
     paused = ask("traffic", "pause", "api", "--node", "b", "--reason", "500s", "--for", "8h")
     assert paused == (0, "paused api --node b: 1 instance; applied on b\n", "")
     assert [it.node for it in disco.list("api")] == ["a"]
-    assert f"paused by uid {os.geteuid()} on a: 500s" in ask("get", "api/api-81@b").out
+    assert f"paused by {user_name()} on a: 500s" in ask("get", "api/api-81@b").out
     assert "discoagent_traffic_rules 1\n" in ask("metrics").out
 
     assert ask("traffic", "pause", "api", "--tag", "blue").code == 4
@@ -201,3 +202,22 @@ def test_a_pause_on_an_agent_that_is_alone(ask, monkeypatch, seeds, code):
         paused = ask("traffic", "pause", "shop", "--in-advance")
 
         assert (paused.code, "a is alone" in paused.err) == (code, bool(code))
+
+
+@pytest.mark.root
+def test_root_names_the_user_behind_sudo(ask, disco, monkeypatch):
+    def author(sudo_user):
+        monkeypatch.setenv("SUDO_USER", sudo_user)
+        assert ask("traffic", "pause", "api", "--node", "b").code == 0
+        return disco.traffic()["rules"][0]["by"]
+
+    assert author("alice") == "root (sudo alice) on a"
+    assert "paused by root (sudo alice) on a" in ask("why", "api-81").out
+    assert author("x) on b\n") == author("\udcff") == author("root") == "root on a"
+
+
+@pytest.mark.parametrize("size", [300, 20_000])
+def test_a_long_tag_is_refused_with_the_limit_of_a_rule(ask, size):
+    answer = ask("traffic", "pause", "api", "--tag", "x" * size)
+
+    assert (answer.code, "must be 1 to 256 bytes" in answer.err) == (2, True)
