@@ -115,7 +115,8 @@ def test_no_secret_is_in_the_bundle(request, release):
     encoded += [base64.b64encode(it).decode() for it in (node_key, b"user:s3cret-password")]
     assert [it for it in encoded if it in "".join(parts.values())] == []
     assert json.loads(parts["settings.json"])["join"][:3] == [closed, "exec=true", "exec=true"]
-    assert "exec=sh: it failed (exit code 3): (hidden)" in parts["doctor.json"]
-    assert [name for name in INVALID if name not in parts["doctor.json"]] == []
-    assert "would not start again" in parts["doctor.json"]
-    assert "service 'd': Check: must be an object, not (hidden)" in parts["doctor.json"]
+    if release is None:
+        assert "exec=sh: it failed (exit code 3): (hidden)" in parts["doctor.json"]
+        assert [name for name in INVALID if name not in parts["doctor.json"]] == []
+        assert "would not start again: (hidden)" in parts["doctor.json"]
+        assert "refused a request with 400: (hidden)" in parts["doctor.json"]

@@ -59,6 +59,7 @@ http = "http://user:s3cret-host-file-password@{closed}/?key=s3cret-host-file-que
 initial = "passing"
 """
 CONSUL_FILE = {"name": "ported", "check": {"args": ["true", "s3cret-host-args"], "interval": "5s"}}
+QUOTED_IN_AN_ERROR = {"name": "quoted", "check": "true s3cret-host-quoted"}
 INVALID_FILE = """
 [[service]]
 name = "wrong"
@@ -136,6 +137,7 @@ class Planted(ExitStack):
         write_secret(services / "ported.json", json.dumps({"service": CONSUL_FILE}))
         disco.reload()
         write_secret(services / "wrong.toml", INVALID_FILE)
+        write_secret(services / "quoted.json", json.dumps({"service": QUOTED_IN_AN_ERROR}))
         assert disco.reload()["problems"]
 
     def _plant_by_requests(self, disco):

@@ -37,12 +37,13 @@ class RefusalLog:
 
     def __init__(self) -> None:
         self._refused = Troubles("requests")
+        self._checks = Troubles("requests", summary="refused a check")
         self._limits = Troubles("limits")
         self._bugs = Troubles("internal")
 
     def close(self) -> None:
         """End all troubles."""
-        for troubles in (self._refused, self._limits, self._bugs):
+        for troubles in (self._refused, self._checks, self._limits, self._bugs):
             troubles.clear()
 
     def refused(self, caller: Caller, error: DiscoError) -> None:
@@ -59,7 +60,9 @@ class RefusalLog:
             key = (uid, request.operation, _name(request), error.kind, error.field)
             table = request.operation if request.operation in TOPIC_TABLES else "register"
             remedy = _REMEDIES.get(error.kind, _CORRECT).format(table)
-            self._refused.report(key, f"refused {_described(caller)}: {cause}", remedy)
+            quotes_check = isinstance(error, Refused) and error.kind == "check"
+            troubles = self._checks if quotes_check else self._refused
+            troubles.report(key, f"refused {_described(caller)}: {cause}", remedy)
 
     def bug(self, caller: Caller, error: Exception) -> None:
         """Report an unexpected exception. Only the log gets its message."""

@@ -4,9 +4,10 @@ Any user may report, so a finding is only a warning, and names the user unless t
 """
 
 from collections.abc import Callable, Iterator
+from itertools import chain, repeat
 from typing import NamedTuple
 
-from discoagent.agent.findings import Finding, State
+from discoagent.agent.findings import Finding, State, with_hidden_rest
 from discoagent.agent.local_api.operations import DoorTroublesCall
 from discoagent.agent.local_api.replies import Caller
 
@@ -45,8 +46,11 @@ class DoorReports:
         self._drop_closed()
         for uid, call in self._reports.values():
             source = "" if self._is_trusted(uid) else f"uid {uid} reports: "
-            for text, remedy in call.troubles:
-                yield Finding(f"discoagent-{call.door}", State.WARNING, source + text, remedy)
+            subject = f"discoagent-{call.door}"
+            summaries = chain(call.summaries, repeat("the door has a trouble"))
+            for (text, remedy), summary in zip(call.troubles, summaries, strict=False):
+                public = summary and with_hidden_rest(source + summary)
+                yield Finding(subject, State.WARNING, source + text, remedy, public)
 
     def _drop_closed(self) -> None:
         self._reports = {name: it for name, it in self._reports.items() if self._is_connected(name)}

@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from discoagent.agent.findings import Finding
+from discoagent.agent.registry.declarations import Problem
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload
 from discoagent.model.peer_counts import PeerCounts
@@ -112,7 +113,7 @@ class Facts(NamedTuple):
     files: int
     store: StateFacts | None
     suspect_after: float
-    service_problems: tuple[str, ...]
+    service_problems: tuple[Problem, ...]
     peers: tuple[PeerFacts, ...]
     key: str | None = None
     file_warnings: tuple[str, ...] = ()

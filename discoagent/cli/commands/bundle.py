@@ -13,17 +13,10 @@ import click
 from discoagent.cli import output
 from discoagent.cli.command import GlobalOptions, subcommand
 from discoagent.client._sync.client import Disco
-from discoagent.client.calls import Diagnosis
 from discoagent.client.versions import versions
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Instance, Json, JsonView, Member
-from discoagent.model.redaction import (
-    EXEC,
-    HIDDEN,
-    join_program,
-    redacted_finding,
-    without_values,
-)
+from discoagent.model.redaction import EXEC, HIDDEN, join_program
 from discoagent.system import output_files
 
 PUBLIC_CHECK_FIELDS = ("kind", "state", "flapping", "interval_ms")
@@ -66,7 +59,7 @@ def _taken(part: Part, disco: Disco) -> str:
     try:
         value = part(disco)
     except DiscoError as error:
-        value = {"error": without_values(error.message)}
+        value = {"error": error.kind}  # its message may quote a file
     return value if isinstance(value, str) else output.dump(value, indent=2)
 
 
@@ -97,13 +90,8 @@ def _join_entry(entry: str) -> str:
 def _settings(disco: Disco) -> Json:
     settings: Json = dict(disco.settings())
     settings["join"] = [_join_entry(it) for it in settings["join"]]
-    settings["warnings"] = [without_values(it) for it in settings.get("warnings", ())]
+    settings["warnings"] = [HIDDEN for _ in settings.get("warnings", ())]
     return settings
-
-
-def _finding(finding: Diagnosis) -> Json:
-    text, advice = redacted_finding(finding.subject, finding.text, finding.advice)
-    return finding._replace(text=text, advice=advice)._asdict()
 
 
 PARTS: dict[str, Part] = {
@@ -113,7 +101,7 @@ PARTS: dict[str, Part] = {
     "members.json": lambda disco: [_member(it) for it in disco.members()],
     "services.json": lambda disco: disco.services(),
     "instances.json": lambda disco: [_instance(it) for it in disco.list(all=True)],
-    "doctor.json": lambda disco: [_finding(it) for it in disco.examine()],
+    "doctor.json": lambda disco: [it._asdict() for it in disco.examine(public=True)],
     "metrics.txt": lambda disco: disco.metrics(),
 }
 

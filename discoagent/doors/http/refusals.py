@@ -95,7 +95,8 @@ class Refusals:
 
     def _of(self, status: int, *, is_read: bool) -> Troubles:
         if (is_read, status) not in self._troubles:
-            self._troubles[is_read, status] = Troubles("requests")
+            summary = f"refused a request with {status}"
+            self._troubles[is_read, status] = Troubles("requests", summary=summary)
         return self._troubles[is_read, status]
 
     def _without_token(self, text: str) -> str:

@@ -9,6 +9,7 @@ from discoagent.agent.findings import State
 from discoagent.agent.operator.diagnosis import PREVIOUS_RELEASE, diagnose
 from discoagent.agent.operator.doors import DoorFacts, diagnose_door, examine_doors, serves_units
 from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
+from discoagent.agent.registry.declarations import Problem
 from discoagent.config.config import Config, DoorPlace
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload
@@ -143,7 +144,12 @@ def test_a_healthy_agent() -> None:
             "chown it",
         ),
         ({"store": STATE._replace(free=4096)}, "disk", "4 KiB left", "free some space"),
-        ({"service_problems": ("web.toml:3: bad",)}, "services", "web.toml:3: bad", "reload"),
+        (
+            {"service_problems": (Problem("web.toml", 3, None, "bad"),)},
+            "services",
+            "web.toml:3: bad",
+            "reload",
+        ),
         (
             peer(router=REFUSED),
             "peer b",

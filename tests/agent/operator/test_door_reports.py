@@ -13,6 +13,22 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.waiting import wait_until
 
 
+def test_a_trouble_is_public_only_if_its_door_says_so():
+    reports = DoorReports(lambda _: True, lambda _: True)
+    caller = Caller(b"door", 1, ClientCredentials(0, 0, 1, in_container=False))
+    pairs = (("full", "wait"), ("refused s3cret", "s3cret"), ("s3cret", ""))
+
+    reports.replace(caller, DoorTroublesCall("http", pairs, ("", "refused")))
+
+    assert [it.row(sees_secrets=True)[2:] for it in reports.findings()] == list(pairs)
+    rest = "run `discoctl doctor` as root to see the rest"
+    assert [it.row(sees_secrets=False)[2:] for it in reports.findings()] == [
+        ("full", "wait"),
+        ("refused: (hidden)", rest),
+        ("the door has a trouble: (hidden)", rest),
+    ]
+
+
 def test_a_report_lasts_until_the_next_one_or_the_end_of_its_connection():
     with scratch_directory() as directory, start_agent(directory) as agent, ExitStack() as stack:
         doctor, door = (stack.enter_context(agent.raw()) for _ in range(2))

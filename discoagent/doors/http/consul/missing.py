@@ -36,7 +36,8 @@ class Keys:
 
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
-        self._reads = Troubles("requests", repeats=NEVER)  # optional keys are no mistake
+        # Optional keys are no mistake.
+        self._reads = Troubles("requests", summary="a client reads a missing key", repeats=NEVER)
 
     def routes(self) -> dict[str, Read]:
         """Return the route by its path."""
