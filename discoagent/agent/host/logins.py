@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import KNOWN_SECONDS, USERS_KEPT
+from discoagent.api.rules import is_user_name
 from discoagent.system import accounts
 
 THREADS_MAX = 2
@@ -48,4 +49,4 @@ class Logins:
 
 def _name_of(uid: int) -> str | None:
     user = accounts.user_with(uid)
-    return user.pw_name if user is not None and user.pw_name.isprintable() else None
+    return user.pw_name if user is not None and is_user_name(user.pw_name) else None

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from discoagent.agent.host.credentials import ClientCredentials
-from discoagent.agent.host.threads import Workers
+from discoagent.agent.host.logins import Logins
 from discoagent.agent.host.user_names import NamesUnknownError
 from discoagent.agent.traffic import authors
 from discoagent.agent.traffic.authors import Authors
@@ -31,8 +31,8 @@ async def first_author(named, *arguments):
 async def test_a_user_is_named_and_cannot_claim_another_name(monkeypatch, name, author):
     monkeypatch.setattr(authors, "FIRST_WAIT_SECONDS", 2 * DEADLINE)
     monkeypatch.setattr(accounts, "user_with", lambda _: name and SimpleNamespace(pw_name=name))
-    with closing(Workers(asyncio.get_running_loop())) as workers:
-        assert await first_author(Authors("h2", workers), ALICE, "bob") == f"{author} on h2"
+    with closing(Logins(asyncio.get_running_loop())) as logins:
+        assert await first_author(Authors("h2", logins), ALICE, "bob") == f"{author} on h2"
 
 
 async def test_a_hanging_directory_leaves_the_uid_until_it_answers(monkeypatch):
@@ -44,8 +44,8 @@ async def test_a_hanging_directory_leaves_the_uid_until_it_answers(monkeypatch):
 
     monkeypatch.setattr(authors, "FIRST_WAIT_SECONDS", 0.001)
     monkeypatch.setattr(accounts, "user_with", hanging)
-    with closing(Workers(asyncio.get_running_loop())) as workers:
-        named = Authors("h2", workers)
+    with closing(Logins(asyncio.get_running_loop())) as logins:
+        named = Authors("h2", logins)
         assert await first_author(named, ALICE) == named.of(ALICE) == "uid 1001 on h2"
         assert named.of(ALICE._replace(uid=0), "alice") == "root (sudo alice) on h2"
         answers.set()
