@@ -146,7 +146,7 @@ def faults_of_rules(socket: str) -> list[str]:
     faults = [] if sorted(on_page, key=str) == sorted(rules, key=str) else [f"rules: {on_page}"]
     for name, service in page["services"].items():
         table = ctl("traffic", "list", name, env=env).out.partition("SHARE\n")[2]
-        printed = sorted(line.replace(",", " ").split() for line in table.splitlines())
+        printed = sorted(re.findall(r"[\w.%]+", line) for line in table.splitlines())
         rows = [
             [
                 name,
