@@ -87,6 +87,8 @@ CASES: list[tuple[str, str, str, int]] = [
     ("why b", "why", ONE, 0),
     ("why a", "why", ONE, 0),
     ("why web/web-80@a", "recorded", ARRAY, 0),
+    ("why --service web", "outcome", ARRAY, 0),
+    ("services --all", "known-service", ARRAY, 0),
     ("history", "recorded", ARRAY, 0),
     ("history web-80", "recorded", ARRAY, 0),
     ("history --since 24h", "recorded", ARRAY, 5),

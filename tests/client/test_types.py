@@ -19,6 +19,8 @@ RESULTS = {
     "ping": results.PingResult,
     "status": results.StatusResult,
     "service": results.ServiceSummary,
+    "known-service": results.KnownService,
+    "outcome": results.Outcome,
     "topic": results.TopicSummary,
     "converged": results.ConvergedResult,
     "forgotten": results.ForgetResult,

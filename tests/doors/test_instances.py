@@ -81,6 +81,19 @@ def test_the_state_of_a_node_leaves_the_other_nodes():
     assert held.one("web", "1", "b").state == "passing"
 
 
+def test_the_state_of_a_node_has_its_reason():
+    held = add(Instances(), *(row("web", "1", node) for node in "abc"))
+
+    held.overlay({"a": "suspect", "b": "restarting", "c": "down"})
+
+    assert [(it.state, it.reason) for it in held.of_service("web")] == [
+        ("suspect", "node silent"),
+        ("restarting", "agent away"),
+        ("suspect", "kept: node down, port open"),
+    ]
+    assert held.states("web") == {"suspect": 2, "restarting": 1}
+
+
 def test_the_state_of_a_node_leaves_the_datacenter():
     held = add(Instances(), (*row("web", "1"), None, "east"))
 

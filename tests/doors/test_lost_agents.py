@@ -69,6 +69,12 @@ def test_each_door_lists_a_kept_instance(kept):
     assert kept.a.resolve("db").state == "suspect"
 
 
+def test_the_door_has_the_reason_of_the_list(kept):
+    (shown,) = kept.http.ask("/v1/instances?service=db").json
+
+    assert shown["reason"] == kept.a.get("db").reason == "kept: node down, port open"
+
+
 def test_node_meta_finds_a_kept_instance(kept):
     def found(zone):
         return len(kept.http.ask(f"/v1/health/service/db?passing&node-meta=zone:{zone}").json)

@@ -46,6 +46,7 @@ REQUESTS = [
     ("remove-node-check", {"check": "own"}),
     ("deregister", {"id": "w1"}),
     ("history", {"id": "w1"}),
+    ("history", {"ended": "services"}),
     ("why", {"node": "a"}),
     ("presence", {"topic": "room"}),
     ("topics", {}),

@@ -38,6 +38,7 @@ class JsonOutput(NamedTuple):
 OUTPUTS = (
     JsonOutput("list", "instance", ARRAY),
     JsonOutput("services", "service", ARRAY),
+    JsonOutput("services --all", "known-service", ARRAY),
     JsonOutput("resolve", "instance", ARRAY),
     JsonOutput("resolve --one", "instance"),
     JsonOutput("get", "instance"),
@@ -77,6 +78,7 @@ OUTPUTS = (
     JsonOutput("traffic pause|resume|weight|unweight", "traffic-change"),
     JsonOutput("why NODE", "why"),
     JsonOutput("why ID", "recorded", ARRAY),
+    JsonOutput("why --service", "outcome", ARRAY),
     JsonOutput("lookups", "lookups"),
     JsonOutput("history", "recorded", ARRAY),
     JsonOutput("at TIME list", "instance", ARRAY),

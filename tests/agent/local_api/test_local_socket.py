@@ -86,6 +86,7 @@ def test_members(agent: AgentProcess, asker: Raw) -> None:
         "key": None,
         "quarantined": None,
         "gateway": False,
+        "paused": None,
         "checks": [],
         "maint": None,
     }

@@ -238,12 +238,13 @@ def command_cases() -> Iterator[Case]:
     for line in (
         *("list s1", "get s1/i2", "resolve s1", "wait s1", "why s1/i2", "history --service s1"),
         *("history --limit 20", "at -1ms list s1", "render DIR/s1.j2 - --once", "presence room:1"),
-        *("run new -- true", "status"),
+        *("run new -- true", "status", "why s1"),
     ):
         yield Case(line, ONE, ("agent",), partial(command, line))
     for line in (
         *("list", "list -o json", "services", "members", "watch --count 0", "history -o json"),
         *("at -1ms list", "sd prometheus", "dashboard --out -", "metrics", "lookups"),
+        *("why large", "services --all"),
     ):
         yield Case(line, ALL, ("agent",), partial(command, line))
     yield Case("init", ONE, (), _init)
@@ -341,8 +342,19 @@ def traffic_cases() -> Iterator[Case]:
     for name, prepare in (
         ("an update", lambda world: world.change),
         ("traffic list", lambda world: partial(world.discoctl, "traffic", "list")),
+        ("doctor", lambda world: partial(world.at_a.question, "examine")),
     ):
         yield Case(f"{name}, a rule for each node", ALL, ("agent",), partial(under_rules, prepare))
+    yield Case("traffic, 50 rules for large", ALL, ("agent",), _rules_of_large)
+
+
+def _rules_of_large(world: World) -> Step:
+    for tag in ("blue", *(f"t{it}" for it in range(49))):
+        selector = {"service": "large", "tags": [tag], "wait_ms": 0}
+        change = partial(world.at_a.question, "change-traffic", **selector)
+        change(action="weight", weight=2, in_advance=True)
+        world.case.callback(change, action="unweight")
+    return partial(world.at_a.question, "traffic")
 
 
 def _shared_rules(world: World) -> Step:

@@ -31,7 +31,7 @@ def test_members(pair: Pair, disco: Disco, ask: Ask) -> None:
         assert set(found[0]) == {
             *("node", "incarnation", "address", "state", "instances"),
             *("heard_ms", "rtt_ms", "version", "labels", "key", "quarantined", "checks", "maint"),
-            "gateway",
+            *("gateway", "paused"),
         }
     assert ask("members", "--socket", a.socket).out.splitlines()[1].split()[:3] == [
         *("a", "alive", a.endpoint),

@@ -127,7 +127,7 @@ def test_a_service_names_its_instance(there: str, ask: Ask) -> None:
     """A present one comes before those that are gone; several are an error that names them."""
     assert [it["kind"] for it in ask("history", "web", "-o", "jsonl").lines][-1] == "removed"
     ask("register", "web", "--port", "90", "--static")
-    assert "web/web-90@a is passing since" in ask("why", "web").out
+    assert ask("why", "web", "-o", "json").json[-1]["instance"]["id"] == "web-90"
     ask("register", "web", "--port", "91", "--static")
     several = ask("history", "web")
 
@@ -283,6 +283,8 @@ def knows(state: str, **more: Any) -> dict[str, Any]:
         "state": state,
         "checks": [],
         "maint": None,
+        "paused": None,
+        "lost_services": [],
         "since": AT,
         "reason": "silent for 4.1 s",
         "evidence": EVIDENCE,
@@ -342,6 +344,21 @@ def test_why_with_little_evidence(tmp_path: Path, ask: Ask) -> None:
     ]
 
 
+def test_why_of_a_node_has_only_its_last_changes(tmp_path: Path, ask: Ask) -> None:
+    body = knows("down", lost_services=[f"s{it:02}" for it in range(14)])
+    body["changes"] = [{**body["changes"][0], "reason": f"number {it}"} for it in range(30)]
+
+    answer = why(body, tmp_path, ask)
+
+    assert answer[2].startswith("Lost with it: instances of s00, s01")
+    assert answer[2].endswith("s11 and 2 more")
+    assert answer[12:18] == [
+        "(25 earlier changes; -o wide lists all)",
+        *(f"{AT} suspect -> down: number {it}" for it in range(25, 30)),
+    ]
+    assert answer[18] == "last seen directly 6.3s before (heartbeat 812)"
+
+
 def test_why_of_a_forgotten_node(tmp_path: Path, ask: Ask) -> None:
     """A forgotten node has past evidence only."""
     answer = why(knows("forgotten", evidence=None, due_ms=None), tmp_path, ask)
@@ -390,19 +407,19 @@ def test_of_many_matches_the_latest_are_named(
 
     named = ", ".join(f"{service}/run{number}@a (deregistered)" for number in (6, 5, 4, 3, 2))
     assert (
-        ask("why", service).err
+        ask("why", service, "-o", "json").err
         == f"discoctl: {service} also matches {named} and 2 more (2 deregistered)\n"
     )
 
 
-def test_why_of_a_service_whose_instances_have_all_ended(disco, ask):
+def test_the_history_of_a_name_whose_instances_have_all_ended(disco, ask):
     for number in range(14):
         disco.register("gone", id=f"r{number:02}").close()
 
     named = ", ".join(f"gone/r{it:02}@a (deregistered)" for it in range(13, 1, -1))
     said = f"discoctl: gone matches 14 former instances, name one: {named}"
     said += " and 2 more (2 deregistered)\n"
-    assert ask("why", "gone") == (1, "", said)
+    assert ask("history", "gone") == (1, "", said)
 
 
 def test_the_history_of_a_service(pair, disco, ask):
