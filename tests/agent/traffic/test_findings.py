@@ -1,6 +1,11 @@
 """What `doctor` says about traffic rules."""
 
+import asyncio
+
 import pytest
+
+from discoagent.agent.traffic import findings as traffic_findings
+from discoagent.agent.traffic import selection
 
 pytestmark = pytest.mark.thorough
 
@@ -44,3 +49,29 @@ def test_a_rule_for_the_former_name_of_a_renamed_host(site):
     assert findings(site, "h2") == [
         "this node was h2, so these no longer apply here: `pause api --node h2`"
     ]
+
+
+def test_other_work_gets_turns_during_the_examination(site, monkeypatch):
+    monkeypatch.setattr(traffic_findings, "TURN", 0.0)
+    monkeypatch.setattr(selection, "ENTRIES_PER_STEP", 1)
+    for number in range(2, 12):
+        site.register("h1", id=str(number), tags=["blue"])
+    site.change("pause", force=True)
+    context, turns = site["ops"].incarnation.context, 0
+
+    async def examine():
+        nonlocal turns
+        rules = traffic_findings.examine_rules(context.driver.replica, context.queries.rules, 0)
+        task = asyncio.create_task(rules)
+        while not task.done():
+            turns += 1
+            await asyncio.sleep(0)
+        return task.result()
+
+    examination = context.loop.create_task(examine())
+    site.hosts.wait_until(examination.done)
+
+    assert [it.text for it in examination.result()] == [
+        "no usable instance of api; in force: `pause api`"
+    ]
+    assert turns >= 12
