@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from fnmatch import translate
+from itertools import islice
 
 from discoagent.core.digest import hashed
 from discoagent.core.effects import EntryEvent
@@ -17,6 +18,7 @@ from discoagent.datacenters.table import Slice, Table
 
 Export = Table[Slice]
 UNEXPORTED = Cause(CauseWord.UNEXPORTED, b"", 0)
+NAMES_AT_ONCE = 16
 CLOCK_HOLD = 5.0  # seconds between two updates of a node's slices that have only a new clock
 
 
@@ -41,6 +43,8 @@ class Exporter:
         self._filled: dict[str, dict[tuple[Export, SliceKey], None]] = {}  # slices with entries
         self._described: dict[str, Standing | None] = {}  # of their nodes, as all slices have it
         self._held_until: dict[str, float] = {}  # of nodes whose clock was updated lately
+        self._old_clocks: dict[tuple[Export, SliceKey], None] = {}  # slices that await a new one
+        self.unfilled: dict[Export, list[str]] = {}  # the names that new tables still lack
         self._spellings: dict[str, set[str]] = {}  # of services, other than in lower case
         for name in replica.names(Kind.SERVICE):
             self._spelt(name, present=True)
@@ -57,7 +61,11 @@ class Exporter:
         for table in self.shelf:
             for key in [key for key in table.slices if not self._exports(table.key.kind, key[0])]:
                 self._unexport(table, key)
-            self._fill(table, now)
+            if table in self.unfilled:  # its names may have some slices already
+                self.unfilled[table] = self._names(table.key)[::-1]
+            else:
+                known = {name for name, _ in table.slices}
+                self._fill(table, [it for it in self._names(table.key) if it not in known], now)
 
     def refusal(self, key: ViewKey) -> Refusal | None:
         """Return why a view is not served. What is not exported is served as empty."""
@@ -90,13 +98,21 @@ class Exporter:
                 if standing == self._described[node] or node in self._held_until:
                     continue
                 self._held_until[node] = now + CLOCK_HOLD
-            self._describe(list(slices), now)
+                self._old_clocks.update(slices)
+            else:
+                self._describe(list(slices), now)
             self._described[node] = standing
+        self._describe(list(islice(self._old_clocks, limits.TICK_CLOCKS)), now)
         for table in self.shelf:
             resumes = steadiness.date - table.date > limits.ASK_AGAIN
             if resumes or (table.steady_date == NEVER != steadiness.steady_date):
                 table.wake()
             table.date, table.steady_date = steadiness.date, steadiness.steady_date
+
+    def work(self, now: float) -> None:
+        """Go on filling the oldest of the `unfilled` tables."""
+        if self.unfilled:
+            self._fill_part(next(iter(self.unfilled)), now)
 
     def _differs_by_clock_at_most(self, node: str, standing: Standing | None) -> bool:
         """Return whether all slices of a node have this incarnation, state and host."""
@@ -123,16 +139,29 @@ class Exporter:
     def _make(self, key: ViewKey, now: float) -> Export:
         table: Export = Table(key, next(self._epochs), self.news)
         table.date, table.steady_date = self._steadiness.date, self._steadiness.steady_date
-        self._fill(table, now)
+        self.unfilled[table] = self._names(key)[::-1]
+        self._fill_part(table, now)
         return table
 
-    def _fill(self, table: Export, now: float) -> None:
-        """Add the exported names that a table has no slices of."""
-        _, kind, name = table.key
-        known = {name for name, _ in table.slices}
-        others = self._spellings.get(name, ()) if kind is Kind.SERVICE else ()
-        names = [name, *others] if name else self._replica.names(kind)
-        names = [it for it in names if it not in known and self._exports(kind, it)]
+    def _names(self, key: ViewKey) -> list[str]:
+        """Return the exported names that belong to a view."""
+        others = self._spellings.get(key.name, ()) if key.kind is Kind.SERVICE else ()
+        names = [key.name, *others] if key.name else self._replica.names(key.kind)
+        return [it for it in names if self._exports(key.kind, it)]
+
+    def _fill_part(self, table: Export, now: float) -> None:
+        """Add names for one turn. Events may change any name meanwhile: the replica has them."""
+        names, enough = self.unfilled[table], table.size + limits.TURN_ENTRIES
+        while names and table.size < enough:
+            self._fill(table, [names.pop() for _ in range(min(NAMES_AT_ONCE, len(names)))], now)
+        if names:
+            table.is_withheld = True
+        else:
+            del self.unfilled[table]
+            table.release()
+
+    def _fill(self, table: Export, names: list[str], now: float) -> None:
+        kind = table.key.kind
         places = self._replica.places(kind, names) if names else ()
         added = {(table, _put(table, node, it, it, UNKNOWN)): None for _, _, node, it in places}
         self._describe(added, now)
@@ -140,6 +169,7 @@ class Exporter:
     def _describe(self, slices: Iterable[tuple[Export, SliceKey]], now: float) -> None:
         for table, key in slices:
             it, node = table.slices[key], key[1]
+            self._old_clocks.pop((table, key), None)
             standing = self._steadiness.of(node)
             if not self._differs_by_clock_at_most(node, standing):
                 self._described.pop(node, None)  # so the next tick makes its slices agree
@@ -152,6 +182,7 @@ class Exporter:
             table.describe(key, *standing, now)
 
     def _emptied(self, table: Export, key: SliceKey) -> None:
+        self._old_clocks.pop((table, key), None)
         filled = self._filled.get(key[1], {})
         filled.pop((table, key), None)
         if not filled:
@@ -166,6 +197,7 @@ class Exporter:
         self._emptied(table, key)
 
     def _ended(self, table: Export) -> None:
+        self.unfilled.pop(table, None)
         for key in table.slices:
             self._emptied(table, key)
 

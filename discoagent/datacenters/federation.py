@@ -244,6 +244,21 @@ class Federation:
         return self.gateway is None and not self.views.tables and now > self._directory_until
 
     @property
+    def has_backlog(self) -> bool:
+        """True while a large new view is built: call `work` in each turn."""
+        if self.importer.merging:
+            return True
+        gateway = self.gateway
+        return gateway is not None and bool(gateway.exporter.unfilled or gateway.importer.merging)
+
+    def work(self, now: float) -> list[Effect]:
+        """Do one turn of the backlog."""
+        if self.gateway is not None:
+            self.gateway.exporter.work(now)
+            self.gateway.importer.work(now)
+        return [*self.importer.work(now), *self._shed(now)]
+
+    @property
     def due(self) -> bool:
         """True if `flush` has something to do."""
         polls = self.importer.polls.values()

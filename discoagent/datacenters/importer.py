@@ -75,6 +75,7 @@ class Importer:
         self._numbers = iter(range(next(epochs), 2**53))
         self._sources: dict[str, list[Source]] = {}
         self._new: dict[ViewKey, View] = {}  # of a gateway, that had no date at the last answer
+        self.merging: dict[View, None] = {}  # new views with a backlog
 
     def use(self, sources: Collection[Source], now: float) -> None:
         """Ask these sources from now on."""
@@ -158,7 +159,7 @@ class Importer:
             else:  # so that the next Ask has all views, and thereby withdraws this one
                 poll.wants = UNLIKE
         self._note_queued(source, tell, now)
-        return _refreshed(dict.fromkeys(views), now)
+        return self._refreshed(dict.fromkeys(views), now)
 
     def tick(self, now: float) -> list[Changed]:
         """Repeat the Asks without an answer, and let the views age."""
@@ -166,7 +167,23 @@ class Importer:
             if now - poll.asked_at >= poll.timeout:
                 self.hurry(source)
         self._note_answering(now)
-        return _refreshed((it for it in self.shelf if not it.rests(now)), now)
+        return self._refreshed((it for it in self.shelf if not it.rests(now)), now)
+
+    def work(self, now: float) -> list[Changed]:
+        """Go on with the oldest of the views that are `merging`."""
+        return self._refreshed(list(self.merging)[:1], now)
+
+    def _refreshed(self, views: Iterable[View], now: float) -> list[Changed]:
+        changed = []
+        for view in views:
+            view.refresh(now)
+            if view.has_backlog:
+                self.merging[view] = None
+            elif self.merging:
+                self.merging.pop(view, None)
+            if view.events:
+                changed += taken(view)
+        return changed
 
     def _note_queued(self, source: Source, tell: Tell, now: float) -> None:
         """A large answer with current data shows that the new views wait for the link."""
@@ -215,6 +232,7 @@ class Importer:
 
     def _ended(self, view: View) -> None:
         self._new.pop(view.key, None)
+        self.merging.pop(view, None)
         view.charge(-view.weight)
 
 
@@ -222,12 +240,3 @@ def taken(view: View) -> list[Changed]:
     """Return the events that a view has collected, and remove them from it."""
     events, view.events = view.events, []
     return [Changed(view.key, events)] if events else []
-
-
-def _refreshed(views: Iterable[View], now: float) -> list[Changed]:
-    changed = []
-    for view in views:
-        view.refresh(now)
-        if view.events:
-            changed += taken(view)
-    return changed

@@ -43,8 +43,14 @@ class Transfer:
     date: float
     steady_date: float
     pages: list[tuple[Change, ...]]
+    unmade: Iterator[tuple[Change, ...]]  # further pages
     used: float
     sent: bool = False  # its last page was the last to be asked for
+
+    def has(self, page: int) -> bool:
+        """Return whether there is a page with this number, and make it if so."""
+        self.pages += islice(self.unmade, max(page + 1 - len(self.pages), 0))
+        return page < len(self.pages)
 
 
 class Table[S: Slice]:
@@ -59,6 +65,7 @@ class Table[S: Slice]:
         self.slices: dict[SliceKey, S] = {}
         self.size = 0
         self.date = self.steady_date = NEVER
+        self.is_withheld = False  # it is built over several turns, and not served meanwhile
         self._epoch = epoch
         self._news = news
         self._log: deque[tuple[SliceKey | None, str, Cause]] = deque(maxlen=limits.LOG_MAX)
@@ -100,6 +107,13 @@ class Table[S: Slice]:
         """Have the askers answered although no entry has changed: they wait for the date."""
         self._note(None, _MOVED)
         self._hurry()
+
+    def release(self) -> None:
+        """Serve a table that was withheld. All askers get a snapshot, which they share."""
+        if self.is_withheld:
+            self.is_withheld = False
+            self.wake()
+            self._log.clear()
 
     def drop(self, key: SliceKey) -> None:
         """Forget a slice without entries."""
@@ -147,6 +161,8 @@ class Table[S: Slice]:
 
     def has_news(self, cursor: Cursor | None) -> bool:
         """Return whether an asker at this cursor should be answered at once."""
+        if self.is_withheld:
+            return False
         return cursor is None or cursor.number < self._urgent or not self._reaches(cursor)
 
     def is_at(self, cursor: Cursor | None) -> bool:
@@ -159,7 +175,7 @@ class Table[S: Slice]:
         if base is not None and self.is_at(base):
             return Update(self.key, base, base, _age(self.date, now), _age(self.steady_date, now))
         base, transfer, page = self._continued(want) or (*self._begun(base, now), 0)
-        last = page == len(transfer.pages) - 1
+        last = not transfer.has(page + 1)
         transfer.used, transfer.sent = now, last
         ages = _age(transfer.date, now), _age(transfer.steady_date, now)
         if not last:  # this dates nothing, but tells the asker whether the rest is worth a wait
@@ -186,7 +202,7 @@ class Table[S: Slice]:
     def _continued(self, want: Want) -> tuple[Cursor | None, Transfer, int] | None:
         for base in (want.cursor, None):
             transfer = self._transfers.get(base)
-            if transfer and transfer.cursor == want.target and want.page < len(transfer.pages):
+            if transfer and transfer.cursor == want.target and transfer.has(want.page):
                 return base, transfer, want.page
         return None
 
@@ -197,10 +213,11 @@ class Table[S: Slice]:
         transfer = self._transfers.get(base)
         if transfer is not None and self._reaches(transfer.cursor):
             return base, transfer
-        pages = list(_paged(self._snapshot() if base is None else self._delta(base)))
+        pages = _paged(self._snapshot() if base is None else self._delta(base))
+        made = [] if base is None else list(pages)  # a delta reads the present slices
         cursor = Cursor(self._epoch, self._number)
-        transfer = Transfer(cursor, self.date, self.steady_date, pages, now)
-        if len(pages) > 1:
+        transfer = Transfer(cursor, self.date, self.steady_date, made, pages, now)
+        if transfer.has(1):
             if base is not None and not self._make_room(base):
                 return self._begun(None, now)
             self._transfers[base] = transfer
@@ -224,9 +241,13 @@ class Table[S: Slice]:
         self._transfers.clear()
 
     def _snapshot(self) -> Iterator[Change]:
-        for key, it in self.slices.items():
-            steps: dict[str, Step] = {name: (entry, UNKNOWN) for name, entry in it.entries.items()}
-            yield Change(*key, it.position, it.state, it.host, steps)
+        """Return the slices as they are now. Only the copying is done at once."""
+        slices = self.slices.items()
+        copied = [(key, it.position, it.state, it.host, it.entries.copy()) for key, it in slices]
+        return (
+            Change(*key, position, state, host, {name: (it, UNKNOWN) for name, it in held.items()})
+            for key, position, state, host, held in copied
+        )
 
     def _delta(self, base: Cursor) -> Iterator[Change]:
         causes: dict[SliceKey, dict[str, Cause]] = {}

@@ -1,5 +1,6 @@
 """A view of another datacenter: its sources, which of them count, and its dates."""
 
+from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from enum import Enum
@@ -61,6 +62,7 @@ class Reading:
     weight: int = 0
     progressed: float = NEVER  # when a page of current data last arrived, here or at that source
     steps: int = 0  # received before the view had a date
+    uncopied: deque[Change] = field(default_factory=deque)  # of a large new view: see `refresh`
 
     def is_arriving(self, now: float) -> bool:
         """Return whether a transfer has made progress lately."""
@@ -87,6 +89,7 @@ class View(MergedTable):
         self._stands_still = True
         self._gathers_until = inf
         self._touched: dict[SliceKey, None] | None = None  # since the last merge; None: all
+        self._unmerged: list[SliceKey] = []  # of the first merge, while the view is withheld
 
     # ---- reading
 
@@ -173,15 +176,22 @@ class View(MergedTable):
         date = NEVER if update.age is None else sent - update.age
         if update.base is None:
             self.drop_copies(source)
+            reading.uncopied.clear()
             self._touched = None
         else:
             date = max(date, reading.date)
-        for change in changes:
-            self.copy(source, change)
-            if self._touched is not None:
-                self._touched[change.name, change.node] = None
+        if reading.uncopied or self._is_large_and_new():
+            reading.uncopied += changes
+        else:
+            for change in changes:
+                self._take(source, change)
         reading.cursor, reading.date = update.cursor, date
         reading.steady_date = NEVER if update.steady_age is None else sent - update.steady_age
+
+    def _take(self, source: Source, change: Change) -> None:
+        self.copy(source, change)
+        if self._touched is not None:
+            self._touched[change.name, change.node] = None
 
     def _note_progress(self, source: Source, update: Update, now: float) -> None:
         """A gateway passes on the arrival of pages as an empty delta that moves its cursor."""
@@ -228,31 +238,83 @@ class View(MergedTable):
             return False
         return now - self._oldest < self._terms.stale_after
 
+    @property
+    def has_backlog(self) -> bool:
+        """True if `refresh` has left work for the next turn."""
+        if self.date > NEVER:
+            return False
+        return self.is_withheld or any(it.uncopied for it in self._readings.values())
+
     def refresh(self, now: float) -> None:
-        """Merge what has changed, and only then advance the dates. Changes go to `events`."""
+        """Merge what has changed, and only then advance the dates. Changes go to `events`.
+
+        Nobody reads a view without a date, so a large new one is copied and merged in parts.
+        """
         if self.rests(now) and self._all_count_as_before():  # as after nearly all answers
             self._advance(self._readings.values())
-            return
-        fresh = self._counting(now)
-        if not fresh:
-            self._stands_still = True
-            too_old = self.date > NEVER and now - self.date > self._terms.hide_after
-            if too_old and self.hidden_at is None:
-                self._hide_all(now)
-            return
+        elif self.date > NEVER or self._copy_part():
+            if fresh := self._counting(now):
+                self._merge_touched(fresh, now)
+            else:
+                self._stand_still(now)
+
+    def _stand_still(self, now: float) -> None:
+        self._stands_still = True
+        if self.is_withheld:
+            self._touched = None
+            self.release()
+        too_old = self.date > NEVER and now - self.date > self._terms.hide_after
+        if too_old and self.hidden_at is None:
+            self._hide_all(now)
+
+    def _merge_touched(self, fresh: dict[Source, float], now: float) -> None:
         counted = {source: at > NEVER for source, at in fresh.items()}
         other_sources = self._stands_still or counted != self._counted
         touched = self.slices if other_sources or self._touched is None else self._touched
         if self.hidden_at is not None:
             self.replace_causes(RETURNED)
+        elif self.is_withheld or self._is_large_and_new():
+            if not self._merge_part(fresh, counted, now):
+                return
+            touched = self._touched or {}
         for key in {**touched, **self.waiting}:
             if key in self.slices:
                 self.merge(key, fresh, now)
         self._touched, self._counted = {}, counted
         self._stands_still, self.hidden_at = False, None
         self._advance(self._readings[source] for source in fresh)
+        self.release()
         if other_sources:
             self.wake()
+
+    def _is_large_and_new(self) -> bool:
+        readings = self._readings.values()
+        return self.date == NEVER and any(it.steps > limits.TURN_ENTRIES for it in readings)
+
+    def _copy_part(self) -> bool:
+        """Copy changes for one turn; return whether none is left."""
+        left = limits.TURN_ENTRIES
+        for source, reading in self._readings.items():
+            while reading.uncopied:
+                if left <= 0:
+                    return False
+                self._take(source, change := reading.uncopied.popleft())
+                left -= 1 + len(change.steps)
+        return True
+
+    def _merge_part(
+        self, fresh: dict[Source, float], counted: dict[Source, bool], now: float
+    ) -> bool:
+        """Merge slices for one turn; return whether none is left. Other sources begin it again."""
+        if not self.is_withheld or self._touched is None or counted != self._counted:
+            self.is_withheld, self._unmerged = True, list(reversed(self.slices))
+            self._touched, self._counted = {}, counted
+        left = limits.TURN_ENTRIES
+        while self._unmerged and left > 0:
+            if (it := self.slices.get(key := self._unmerged.pop())) is not None:
+                self.merge(key, fresh, now)
+                left -= 1 + len(it.entries)
+        return not self._unmerged
 
     def _all_count_as_before(self) -> bool:
         for source, reading in self._readings.items():
@@ -335,6 +397,7 @@ class View(MergedTable):
         for key in list(self.slices):
             self.drop(key)
         self.withdraw_pages()
+        self.release()
         self.use(sources)
         self._failed_at, self._stands_still = now, True
         self.wake()

@@ -6,7 +6,9 @@ import sys
 
 import pytest
 
+from discoagent.datacenters import exporter, limits
 from discoagent.datacenters.merge import MergedTable
+from discoagent.datacenters.table import Table
 from discoagent.datacenters.view import View
 from discoagent.sim.__main__ import main
 from discoagent.sim.datacenters import checks
@@ -59,6 +61,26 @@ def test_far_and_narrow_worlds(failing: Failing, worlds: int) -> None:
 @pytest.mark.parametrize("failing", Failing)
 def test_worlds_with_more_busy_views_than_a_window_holds(failing: Failing) -> None:
     assert failures(run_seed(BUSY_SEEDS + it, failing) for it in range(25)) == []
+
+
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("failing", Failing)
+@pytest.mark.parametrize("worlds", [1, in_soak(50)])
+def test_worlds_whose_views_are_built_in_parts(failing: Failing, worlds: int, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "TURN_ENTRIES", 1)
+    monkeypatch.setattr(limits, "TICK_CLOCKS", 4)
+    monkeypatch.setattr(exporter, "NAMES_AT_ONCE", 1)
+    withheld, release = set(), Table.release
+
+    def noting(table):
+        if table.is_withheld:
+            withheld.add(type(table))
+        release(table)
+
+    monkeypatch.setattr(Table, "release", noting)
+
+    assert failures(run_seed(seed, failing) for seed in range(worlds)) == []
+    assert withheld == {Table, View}
 
 
 def test_one_at_a_time_always_leaves_a_healthy_path() -> None:

@@ -80,6 +80,7 @@ class FederationDriver:
         self._pace = PushPace(FLUSH_SHARE, FLUSH_BURST)
         self._ticker: asyncio.TimerHandle | None = None
         self._flusher: asyncio.Handle | None = None
+        self._worker: asyncio.Handle | None = None
         self._closed = False
 
     def configure(self, settings: RemoteSettings, gateway: GatewaySettings | None) -> None:
@@ -103,7 +104,7 @@ class FederationDriver:
     def close(self) -> None:
         """Stop, and drop the requests that wait."""
         self._closed = True
-        for handle in (self._ticker, self._flusher):
+        for handle in (self._ticker, self._flusher, self._worker):
             if handle is not None:
                 handle.cancel()
         self._waiting.clear()
@@ -207,7 +208,14 @@ class FederationDriver:
         self._ticker = None if idle else self._loop.call_later(TICK, self._tick)
         self._flush_soon()
 
+    def _work(self) -> None:
+        self._worker = None
+        self._run(self.federation.work(self.now()))
+        self._flush_soon(force=bool(self._waiting) and not self.federation.has_backlog)
+
     def _flush_soon(self, *, force: bool = False) -> None:
+        if self._worker is None and not self._closed and self.federation.has_backlog:
+            self._worker = self._loop.call_soon(self._work)  # without the pace: a query waits
         if self._flusher is not None or self._closed or not (force or self.federation.due):
             return
         if self._loop.time() < self._pace.next:
