@@ -1,4 +1,4 @@
-"""Removes the metas of ended processes in slices.
+"""Removes the entries of ended processes in slices.
 
 Removing thousands at once would stall the event loop. It would also overflow the ring before the
 next push, so that peers would lose the causes.
@@ -6,33 +6,39 @@ next push, so that peers would lose the causes.
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from discoagent.agent.registry.entries import Entries
-from discoagent.core.entry import Key
+from discoagent.core.entry import Key, Kind
 from discoagent.core.replica import Replica
 
-SLICE_METAS = 250  # removed in one turn of the event loop
-UNPUSHED_MAX = 2 * SLICE_METAS  # further slices wait for the push
+SLICE_ENTRIES = 250  # removed in one turn of the event loop
+UNPUSHED_MAX = 2 * SLICE_ENTRIES  # further slices wait for the push
 PUSH_POLL_SECONDS = 0.005
 
 
-class EndedMetas:
-    """The metas that await their removal. Processes take turns, so a small one hardly waits."""
+class EndedEntries:
+    """The entries that await their removal. Processes take turns, so a small one hardly waits."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, entries: Entries, replica: Replica) -> None:
         self._loop = loop
         self._entries = entries
         self._replica = replica
         self._queue: deque[tuple[Iterator[Key], str]] = deque()
-        self._budget = SLICE_METAS  # what is left of this turn's slice
+        self._budget = SLICE_ENTRIES  # what is left of this turn's slice
         self._next_turn: asyncio.Handle | None = None
 
-    def remove(self, keys: Iterable[Key], cause: str) -> None:
-        """Remove the metas of one process, beginning at once if this turn's slice has room."""
-        self._queue.append((iter(keys), cause))
-        self._remove_slice()
+    def remove(self, keys: Sequence[Key], cause: str) -> None:
+        """Remove the entries of one process: its instances first, and a slice of them at once."""
+        instances = [key for key in keys if key[0] is not Kind.PRESENCE]
+        metas = [key for key in keys if key[0] is Kind.PRESENCE]
+        self._entries.ended(instances[:SLICE_ENTRIES], cause)
+        if others := instances[SLICE_ENTRIES:] + metas:
+            self._queue.append((iter(others), cause))
+            if len(instances) >= SLICE_ENTRIES:
+                self._budget = 0
+            self._remove_slice()
 
     def close(self) -> None:
         """Drop the queue. The next start finds that these processes have ended."""
@@ -55,11 +61,11 @@ class EndedMetas:
         if self._queue and self._replica.unpushed >= UNPUSHED_MAX:
             self._next_turn = self._loop.call_later(PUSH_POLL_SECONDS, self._begin_turn)
             return
-        self._next_turn, self._budget = None, SLICE_METAS
+        self._next_turn, self._budget = None, SLICE_ENTRIES
         if self._queue:
             self._remove_slice()
 
     def _is_orphan(self, key: Key) -> bool:
-        """Return False if the meta is gone, or a successor has tracked one with the same id."""
+        """Return False if the entry is gone, or a successor has one with the same id."""
         entry = self._entries.get(key)
         return entry is not None and not self._entries.owner_is_running(entry)

@@ -1,4 +1,4 @@
-"""The metas of an ended process are removed in slices."""
+"""The entries of an ended process are removed in slices."""
 
 import asyncio
 import signal
@@ -8,7 +8,7 @@ from itertools import islice
 import pytest
 
 from discoagent import Disco
-from discoagent.agent.registry import ended_metas
+from discoagent.agent.registry import ended_entries
 from tests.agent.harness import Cluster
 from tests.agent.local_world import a_process, end, in_world
 from tests.agent.metas import track_many
@@ -20,8 +20,8 @@ pytestmark = pytest.mark.thorough
 @pytest.fixture
 def small_slices(monkeypatch):
     """A `World` never pushes, so the removal pauses after two metas until the test flushes."""
-    monkeypatch.setattr(ended_metas, "SLICE_METAS", 2)
-    monkeypatch.setattr(ended_metas, "UNPUSHED_MAX", 1)
+    monkeypatch.setattr(ended_entries, "SLICE_ENTRIES", 2)
+    monkeypatch.setattr(ended_entries, "UNPUSHED_MAX", 1)
 
 
 def track(world, process, *keys):
@@ -47,13 +47,31 @@ def test_a_successor_keeps_a_meta_whose_removal_was_queued(small_slices):
             metas = track(world, process, *"abcdef")
             end(process)
             await world.event(8)
-            await asyncio.sleep(4 * ended_metas.PUSH_POLL_SECONDS)
+            await asyncio.sleep(4 * ended_entries.PUSH_POLL_SECONDS)
             assert len(remaining(world)) == 4
 
             world.ask("track", topic="room", key="d", id=metas[3].id)
             await push_until(world, 13)
 
             assert remaining(world) == [metas[3].id]
+
+    in_world(story)
+
+
+def test_a_successor_takes_the_place_of_an_instance_whose_removal_was_queued(small_slices):
+    async def story(world):
+        with a_process() as process:
+            for name in "abcdef":
+                world.ask("register", service="web", id=name, lifetime=["process", process.pid])
+            end(process)
+            await world.event(8)
+            await asyncio.sleep(4 * ended_entries.PUSH_POLL_SECONDS)
+            assert remaining(world) == list("cdef")
+
+            world.ask("register", service="web", id="e")
+            await push_until(world, 13)
+
+            assert remaining(world) == ["e"]
 
     in_world(story)
 
@@ -99,7 +117,7 @@ def test_a_stop_during_the_removal_leaves_only_the_live_meta(stop):
             owner.ask("track", topic="room", key="live")
         wait_until(lambda: b.status()["metas"] == {"local": 0, "total": 1_001})
         end(process)
-        wait_until(lambda: b.status()["metas"]["total"] == 1_001 - ended_metas.SLICE_METAS)
+        wait_until(lambda: b.status()["metas"]["total"] == 1_001 - ended_entries.SLICE_ENTRIES)
 
         a.stop(stop)
         a = cluster.start("a")
