@@ -10,7 +10,16 @@ from types import FrameType
 import click
 
 import discoagent
-from tests.benchmarks import browsers, busy, interfaces, links, mesh, private_topics, web_host
+from tests.benchmarks import (
+    browsers,
+    busy,
+    interfaces,
+    links,
+    mesh,
+    private_topics,
+    stalls,
+    web_host,
+)
 from tests.benchmarks.kit import report
 from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
@@ -21,6 +30,7 @@ CASES = {
     "interfaces": interfaces.CASES,
     "links": tuple(links.CASES),
     "private_topics": private_topics.CASES,
+    "stalls": stalls.CASES,
     "web_host": tuple(web_host.CASES),
 }
 OPTIONS = {
@@ -36,6 +46,7 @@ OPTIONS = {
     "private_topics": ("cases", "baseline"),
     "repeated_queries": ("baseline",),
     "scale": ("baseline",),
+    "stalls": ("cases", "seconds"),
     "wave": ("agents", "factor", "baseline"),
     "door_weight": ("baseline",),
     "browsers": ("authorize", "cases", "seconds", "baseline"),

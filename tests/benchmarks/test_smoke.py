@@ -44,6 +44,7 @@ from tests.benchmarks import (
     scale,
     scrape,
     soak,
+    stalls,
     steering,
     tls,
     traffic,
@@ -187,6 +188,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ["all instances passing", "the size of its answer", "all instances maint"],
     ),
     "peers": (partial(peers.main, rounds=1, samples=2), ["discoagent", "redis", "etcd", "serf"]),
+    "stalls": (
+        partial(stalls.main, instances=20, seconds=0.1),
+        ["selects none of 10", "10 in maintenance", "later stalls of the exporting"],
+    ),
     "steering": (
         partial(steering.main, samples=2, instances=20, peers=3, seconds=0.2),
         ["to a watcher", "pause of 20 instances", "among 3 peers"],
