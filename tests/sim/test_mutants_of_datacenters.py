@@ -84,7 +84,7 @@ def empty_slices_are_forgotten(patch: pytest.MonkeyPatch) -> None:
     rewrite(
         patch,
         View,
-        "refresh",
+        "_merge_touched",
         "self._touched, self._counted =",
         "self.sweep(now, -1); self._touched, self._counted =",
     )
