@@ -50,6 +50,23 @@ def test_the_command_names_the_caller_and_the_answers_without_a_usable_instance(
     assert err.startswith("discoctl: counted on a since its agent started, ")
 
 
+def test_the_commands_that_manage_or_explain_a_service_are_none_of_its_users(agent, disco):
+    disco.register("managed", id="one", port=80, tags=["v1"])
+    for line in (
+        "traffic weight managed 5 --tag v1",
+        "update one --weight 2",
+        "traffic list",
+        "why managed",
+        "maint on managed",
+        "maint off managed",
+        "drain managed --dry-run",
+        "services --all",
+        "traffic unweight managed --tag v1",
+    ):
+        code = main.main(["--socket", agent.socket, *line.split()], standalone_mode=False)
+        assert (code in (0, 1), counted(agent.socket, "managed")) == (True, {}), line
+
+
 def user_name():
     try:
         return pwd.getpwuid(os.getuid()).pw_name

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
+from discoagent.cli.inspection import inspect
 from discoagent.cli.output import Printer
 from discoagent.cli.views import words
 from discoagent.errors import DiscoError, NoInstance
@@ -34,7 +35,7 @@ def naming_other_spellings(
 def _other_spellings(disco: Disco, service: str, tags: Sequence[str], node: str | None) -> set[str]:
     names = [it["service"] for it in disco.services() if it["service"].lower() == service.lower()]
     folded, found = {it.lower() for it in tags}, set[str]()
-    for it in disco.list(*names, node=node, all=True) if names else ():
+    for it in inspect(disco, names, node) if names else ():
         if folded <= {tag.lower() for tag in it.tags}:
             missed = {tag.lower() for tag in tags if tag not in it.tags}
             found.update(tag for tag in it.tags if tag.lower() in missed)

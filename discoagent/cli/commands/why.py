@@ -14,6 +14,7 @@ from discoagent.cli.command import (
 )
 from discoagent.cli.commands.find import kept_remark
 from discoagent.cli.commands.history import name_others
+from discoagent.cli.inspection import inspect_one
 from discoagent.cli.output import Printer
 from discoagent.cli.views import OUTCOMES, When, check_line, owner, plain, span
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance
@@ -92,13 +93,12 @@ def why(options: GlobalOptions, *, what: str, is_service: bool) -> int:
         found = [] if printer.in_json else _outcomes(disco, what)
         if len(found) > 1:
             return _why_service(printer, disco, what, found)
-        exact = OUTCOMES.name(found[0]) if found else None
         try:
-            return _why_instance(printer, disco, what, exact)
+            return _why_instance(printer, disco, what)
         except NoInstance as error:  # it may have had further instances, long ago
-            if error.kind != "ambiguous" or exact is None:
+            if error.kind != "ambiguous" or not found:
                 raise
-            return _why_instance(printer, disco, exact)
+            return _why_instance(printer, disco, OUTCOMES.name(found[0]))
 
 
 def _outcomes(disco: Disco, service: str) -> list[Outcome]:
@@ -185,12 +185,9 @@ def _node(disco: Disco, name: str) -> WhyResult | None:
         return None
 
 
-def _why_instance(printer: Printer, disco: Disco, name: str, exact: str | None = None) -> int:
-    """`exact` is the whole name, if known: a query by the service's would count as a lookup."""
+def _why_instance(printer: Printer, disco: Disco, name: str) -> int:
     is_table = printer.format in ("table", "wide")
-    listed = (
-        _listed(disco, exact or name) if is_table else None
-    )  # an event lacks the state of its node
+    listed = _listed(disco, name) if is_table else None  # an event lacks the state of its node
     own_node = disco.hello().node
     try:
         events = disco.why_instance(name)
@@ -218,7 +215,7 @@ def _why_instance(printer: Printer, disco: Disco, name: str, exact: str | None =
 
 def _listed(disco: Disco, name: str) -> Instance | None:
     try:
-        return disco.get(name)
+        return inspect_one(disco, name)
     except NoInstance, InvalidRequest:  # the event log gives the better error
         return None
 
