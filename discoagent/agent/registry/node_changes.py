@@ -12,9 +12,11 @@ from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.stored.node_health import NodeCheck, has_copy
 from discoagent.core.entry import Cause, CauseWord, Key, Kind
+from discoagent.core.traffic import Selector
 from discoagent.model.concealment import concealed
 from discoagent.model.instance import HEALTHY, Mode, body_of
 
+SEARCHES_MAX = 8  # for tags in one step; with more rules, all of their services are visited
 TURN = 0.005  # seconds for the changes of a whole node before other work gets a turn
 
 
@@ -64,14 +66,14 @@ class NodeChanges:
         if self._stored.copy != HEALTHY or any(copies):
             self.spread(cause)
 
-    def spread(self, cause: Cause, services: Collection[str] = ()) -> None:
-        """Update each instance of these services, or of all; other work gets turns meanwhile."""
+    def spread(self, cause: Cause, selectors: Collection[Selector] = (Selector(),)) -> None:
+        """Update the instances that these may select, by default all; other work gets turns."""
         # Those that still wait stay first, so that frequent changes leave none behind.
         waiting = set(self._behind)
-        own = (it.key for it in self._driver.replica.own if it.kind is Kind.SERVICE)
-        if services:
-            own = (it.key for name in services for it in self._entries.group((Kind.SERVICE, name)))
-        self._behind.extend(key for key in own if key not in waiting)
+        if len(selectors) > SEARCHES_MAX:
+            selectors = dict.fromkeys(Selector(it.service) for it in selectors)
+        keys = dict.fromkeys(key for it in selectors for key in self._candidates(it))
+        self._behind.extend(key for key in keys if key not in waiting)
         self._cause = cause
         if self._turn is None:
             self._take_turn()
@@ -87,6 +89,16 @@ class NodeChanges:
         """Stop passing changes to the instances."""
         if self._turn is not None:
             self._turn.cancel()
+
+    def _candidates(self, selector: Selector) -> list[Key]:
+        """Return the instances of its service whose packed bodies have the bytes of its tags."""
+        if selector.service:
+            entries = self._entries.group((Kind.SERVICE, selector.service))
+        else:
+            entries = [it for it in self._driver.replica.own if it.kind is Kind.SERVICE]
+        for tag in map(msgpack.packb, selector.tags):
+            entries = [it for it in entries if body_of(it).find(tag) >= 0]
+        return [it.key for it in entries]
 
     def _take_turn(self) -> None:
         self._turn = None

@@ -5,6 +5,7 @@ import pytest
 from discoagent.agent.host import credentials
 from discoagent.agent.peers import peers
 from discoagent.agent.registry import node_changes
+from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.node_changes import NodeChanges
 from discoagent.core import traffic
 from discoagent.core.effects import DialOutcome
@@ -65,6 +66,22 @@ def test_a_start_completes_an_interrupted_change_also_for_a_watch_that_resumes(s
     assert site["ops"].rows("list", node="h2", usable=True) == []
     events = map(ServiceEvent.from_row, site["h2"].watch(token=token))
     assert {it.instance.id for it in events if it.instance and it.instance.paused} == {"1", "2"}
+
+
+def test_a_rule_visits_only_the_instances_with_its_tags(site, monkeypatch):
+    site.register("h2", id="2", tags=["canary", "new"])
+    site.register("h2", id="3", tags=["canary-2", "new"])
+    visited, follow = [], Instances.follow_health
+
+    def noting(instances, entry, cause):
+        visited.append(entry.id)
+        return follow(instances, entry, cause)
+
+    monkeypatch.setattr(Instances, "follow_health", noting)
+    site.change("pause", tags=["canary", "new"])
+
+    assert visited == ["2"]
+    assert len(site["ops"].rows("list", node="h2", usable=True)) == 2
 
 
 def test_an_acknowledged_rule_survives_a_power_cut(site):
