@@ -10,7 +10,10 @@ from contextvars import copy_context
 
 
 async def in_own_task[T](function: Callable[..., Awaitable[T]], *arguments: object) -> T:
-    """Await a function in a new task. If it returns, adopt the context variables that it set."""
+    """Await a function in a new task. If it returns, adopt the context variables that it set.
+
+    So the callbacks of a socket see the context variables of the middleware and of `on_connect`.
+    """
 
     async def call() -> T:
         return await function(*arguments)

@@ -4,6 +4,8 @@ The holder offers the names for which it has jobs. A reader asks for one job whe
 offer and nothing to do, and each job renews the offer. So a backlog never moves as a whole, and a
 reader that ends takes none of it along. The request repeats the secret of the offer, which proves
 that the policy lets the reader listen.
+
+A job begins to move within about a second, and keeps its expiry.
 """
 
 import secrets

@@ -19,7 +19,11 @@ PASS_ON_SECONDS = 5.0
 async def pass_on_jobs(
     mailboxes: Mailboxes, jobs: Jobs, stop_reading: Callable[[], Awaitable[None]]
 ) -> None:
-    """Stop being a reader, pass on jobs until no more arrive, and log those that nobody took."""
+    """Stop being a reader, pass on jobs until no more arrive, and log those that nobody took.
+
+    Their `expiry` starts again at the new reader. This takes from LATE_JOB_SECONDS to
+    PASS_ON_SECONDS.
+    """
     unread: Counter[str] = Counter()
     passed: list[tuple[str, Future[bool]]] = []
     try:

@@ -317,7 +317,12 @@ class Mailboxes:
     # ---- forgetting
 
     def sweep(self) -> dict[str, int]:
-        """Forget all that has expired. Return how many messages each name without `!` has lost."""
+        """Forget all that has expired. Return how many messages each name without `!` has lost.
+
+        A channel leaves its groups if it is not read for `expiry` and a message expires, as when a
+        consumer ends without `group_discard`. Its next `receive` or `group_add` within
+        `group_expiry` puts it back, without the messages in between.
+        """
         with self._lock:
             now, lost = time.monotonic(), {}
             for channel, box in list(self._boxes.items()):

@@ -5,6 +5,10 @@ sio = flask_socketio.SocketIO(app, client_manager=Manager(channel="shop"))
 
 messages   packs the messages between servers, and checks those that arrive; pure
 link       sends and listens for one process, and logs what fails
+
+An unknown or missing option, or a manager that does not fit its server, raises TypeError, and an
+invalid `channel` InvalidRequest. Bytes count as base64, so just under 3 MiB of them fit a message.
+Under gevent without its patch, each client is refused, and the server logs a RuntimeError.
 """
 
 import logging

@@ -2,6 +2,11 @@
 
 Nothing here raises because of the agent. That would end the handler of a client, although the
 clients of this process can still be served.
+
+A process begins to listen for its first client, or for its first `emit` with a callback. No client
+is answered before the listener has subscribed, or has failed with a warning. If the agent is absent
+or hangs, local clients get an event at once, but `emit` and the first clients wait for 10 s. A
+refused listener keeps trying, so a reload of the agent's policy is enough.
 """
 
 import asyncio

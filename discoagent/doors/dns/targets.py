@@ -1,4 +1,8 @@
-"""The targets of SRV records with `node_targets`, which are those of Consul. Pure."""
+"""The targets of SRV records with `node_targets`, which are those of Consul. Pure.
+
+A node's address has `HEX.addr.DC` for up to a second after the node has joined, and always if DNS
+cannot hold its name.
+"""
 
 from collections.abc import Mapping
 from typing import NamedTuple

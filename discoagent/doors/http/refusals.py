@@ -1,6 +1,10 @@
 """The log of the requests that the door refuses. Some clients drop the answer without a word.
 
 No query, token or value of a header gets into the log, although a message may quote them.
+
+A line quotes at most a few plain words of a body; the client gets the whole message. `Troubles`
+bounds the lines for each status, separately for changes and reads. Reads that get 404, paths
+outside the API, port probes and clients that hang up are not logged.
 """
 
 import logging

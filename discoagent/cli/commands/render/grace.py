@@ -1,4 +1,22 @@
-"""The grace period of `--allow-empty`, which each service in a rendered file has for itself."""
+"""The grace period of `--allow-empty`, which each service in a rendered file has for itself.
+
+With `--keep-lost`, the period does not run while `PeerCounts.most_are_lost` holds, and the
+service's latest events are removals by `node-down`. An event from a living node ends that hold, so
+maintenance and scaling to zero still apply. The service also empties if the only peer dies, if half
+of the peers are alive, or if the peers leave or are forgotten. The hold has these limits:
+
+- Instances that were removed before most peers were lost do not return. So a firewall rule that is
+  applied host by host can still empty a service.
+- A repair host by host ends it once half of the peers are back, even if the service's own are not.
+- A service that still has one instance gets only that one. So the file may shrink for a few seconds
+  while the peers go down one by one.
+- An event ends it even if the template does not select its instance, such as a local one that is
+  `pending` or has another tag.
+- It ends with `timing.forget_after`, which is one minute in the Kubernetes manifest, or sooner if
+  some peers were down before. If the agent restarts and is then alone, that rule applies instead.
+- A `render` that starts after the removals, also with `--once`, empties the service. So does a
+  restart of an agent that still reaches some peers.
+"""
 
 from collections.abc import Mapping
 from math import inf

@@ -76,7 +76,11 @@ def node_json(
 
 
 def _tags_of_family(address: str) -> tuple[str, ...]:
-    """Return the further tags under which Consul shows an IP address; a host name has none."""
+    """Return the further tags under which Consul shows an IP address; a host name has none.
+
+    They are `lan_ipv4` and `wan_ipv4`, or `lan_ipv6` and `wan_ipv6`. A registered tagged address
+    with one of these names is kept.
+    """
     if ":" in address:
         return "lan_ipv6", "wan_ipv6"
     # The last label of a valid host name is no number. This is quicker than parsing the address.
