@@ -78,6 +78,8 @@ class FormerPeers:
         """Stop storing the addresses of a node that an operator forgets.
 
         Unless it has left, it is still dialled, because it may only be cut off.
+
+        That lasts until this agent restarts.
         """
         self._is_changed = True
         for it in self._table.values():

@@ -22,6 +22,9 @@ def is_same_host(
 
     Cards may have been added, or removed. One shared address is not enough, because copies may
     share a fixed one. Neither is the same boot, which containers may share.
+
+    Within one boot, a copy with another machine id counts as this host unless its addresses differ.
+    Two hosts with neither a machine id nor an address cannot be told apart, even across boots.
     """
     is_same_boot = boot is not None and mark.boot == boot
     if hardware is None or mark.hardware is None:  # releases up to 0.20.0 store none

@@ -5,6 +5,20 @@ hosts or meets its first peer, when a peer cannot reach it, and when the host lo
 
 A *source* is this host's address on the route to another host. A host is *found* if its beacon or
 its Hello has arrived, or if the command in `join` has printed it.
+
+What the rules amount to:
+
+- With `beacon` or `exec=`, the agent prefers a network in which it finds its cluster, and among
+  several the one with the default route. It prefers a stable IPv6 address to a temporary one.
+- Without a route to a seed or peer, it takes the default route, a link-local IPv4 address, and then
+  loopback. With the last two, it keeps looking for a better address. A link-local address is kept
+  after DHCP, until a peer cannot reach it or all peers have moved.
+- A node that has had a peer keeps its address, also over a restart. It may move if the route to its
+  seed changes, if peers cannot reach it, or if it has long been alone and finds its cluster in
+  another network. If it had to leave the network with the default route, it returns when its
+  cluster is there again, unless its agent was restarted meanwhile.
+- A host that shares only a secondary network with its peers stays down, so that one host cannot
+  move all services to, say, the storage network.
 """
 
 from collections import Counter
