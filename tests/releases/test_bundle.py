@@ -96,9 +96,10 @@ def test_no_secret_is_in_the_bundle(request, release):
             (services / name).write_text(text)
         (services / "web.toml").write_text(SERVICES.format(door=door, closed=closed))
         host = site.host("a")
-        argv = [*code.command("discoagent-http"), "--config", str(config), "--socket", host.socket]
+        # Always today's door: it must also report to an agent that takes no summaries.
+        argv = [*TODAY.command("discoagent-http"), "--config", str(config), "--socket", host.socket]
         host.start(code)
-        site.enter_context(Running(argv, code.environment)).line("^ready ")
+        site.enter_context(Running(argv, TODAY.environment)).line("^ready ")
         send_invalid_check(door)
         wait_until(lambda: "refused PUT" in str(host.ask("examine")))
         wait_until(lambda: has_all_failures(host))
