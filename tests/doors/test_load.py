@@ -166,8 +166,9 @@ def test_blocking_queries_beyond_the_room_all_get_their_answer(host: Host) -> No
     """Their answers differ, so most of them wait for room."""
     service, counts = "crowded", range(44, 56)
     register_large(host, service, 55)
+    module, patient = "tests.doors.http.low_limits", {"READ_SECONDS": str(DEADLINE)}  # all read
     with (
-        HttpDoor(host.agent.socket, module="tests.doors.http.low_limits") as door,
+        HttpDoor(host.agent.socket, module=module, variables=patient) as door,
         ExitStack() as stack,
     ):
         path = f"/v1/health/service/{service}"
