@@ -31,7 +31,7 @@ def unsorted_lookups_call() -> Call[Iterator[Lookup]]:
 
 def _lookup_of(row: list[Any]) -> Lookup:
     """Return a row of the agent's answer as users get it."""
-    service, via, caller, count, found_none, last_ms, following = row[:7]
+    service, via, caller, count, found_none, last_ms, following, is_unknown = row[:8]
     return {
         "service": service,
         "via": via,
@@ -40,6 +40,7 @@ def _lookup_of(row: list[Any]) -> Lookup:
         "found_none": found_none,
         "last": rfc3339(last_ms) if last_ms else None,
         "following": following,
+        "unknown": is_unknown,
     }
 
 

@@ -19,6 +19,7 @@ class Lookup(TypedDict):
     found_none: int
     last: str | None
     following: int
+    unknown: bool
 
 
 class Lookups(TypedDict):

@@ -304,3 +304,29 @@ tests:
               summary: Callers keep asking for db, which has no usable instance.
               runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#callers-miss-a-service
       - { alertname: DiscoagentServiceMissed, eval_time: 16m }
+
+  - name: a template follows a service that ends, beside the followers of a healthy and a remote one
+    interval: 1m
+    input_series:
+      - series: discoagent_followers{job="discoagent-agents", instance="a", service="legacy", via="socket"}
+        values: 1x59 stale
+      - series: discoagent_followers{job="discoagent-agents", instance="a", service="web", via="socket"}
+        values: 1x70
+      - series: discoagent_followers{job="discoagent-agents", instance="a", service="remote", via="socket"}
+        values: 1x70
+      - series: discoagent_followers{job="discoagent-agents", instance="a", service="(unknown)", via="xds"}
+        values: 1x70
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="legacy"}
+        values: 1x4 stale
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="web"}
+        values: 2x70
+    alert_rule_test:
+      - { alertname: DiscoagentServiceMissed, eval_time: 14m }
+      - alertname: DiscoagentServiceMissed
+        eval_time: 59m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents, service: legacy, severity: warning }
+            exp_annotations:
+              summary: Callers keep asking for legacy, which has no usable instance.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#callers-miss-a-service
+      - { alertname: DiscoagentServiceMissed, eval_time: 63m }

@@ -2,6 +2,8 @@
 
 import os
 import pwd
+import signal
+from contextlib import ExitStack
 
 import pytest
 
@@ -13,8 +15,10 @@ from discoagent.errors import InvalidRequest
 from discoagent.model.lookups import UNKNOWN
 from tests.adapters.callers import NO_ANSWER, with_requests
 from tests.agent.harness import scratch_directory, start_agent
+from tests.cli.ctl import ARGV
 from tests.doors.dns_door import DnsDoor
 from tests.lookups.reading import counted
+from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.thorough
@@ -91,6 +95,7 @@ def test_the_metrics_have_no_unknown_name_and_an_operator_sees_it(agent, disco):
     assert counted(agent.socket, "private.example.com") == {
         ("private.example.com", "socket"): (1, 1, 0)
     }
+    assert disco.lookups("private.example.com")["lookups"][0]["unknown"]
     assert "private" not in disco.metrics()
     assert f'service="{UNKNOWN}",via="socket",caller="",found="false"' in disco.metrics()
 
@@ -134,3 +139,40 @@ def test_a_service_that_ended_before_a_restart_is_no_unknown_name_in_a_flood():
         ("late", "socket", "true"): 1,
         (UNKNOWN, "socket", "false"): 100_000,
     }
+
+
+def test_a_template_follows_after_a_hang_and_after_a_restart_without_its_service():
+    def following():
+        return counted(agent.socket, "legacy").get(("legacy", "socket"), (0, 0, 0))[2]
+
+    with scratch_directory() as directory, ExitStack() as stack:
+        agent, out = stack.enter_context(start_agent(directory)), directory / "out"
+        (directory / "template").write_text("{{ service('legacy') | length }}")
+        raw = stack.enter_context(agent.raw())
+        raw.register("legacy", id="1", lifetime=["static"])
+        words = ["render", directory / "template", out, "--allow-empty", "0", "--quiet", "1s"]
+        render = stack.enter_context(Running([*ARGV, "--socket", agent.socket, *words]))
+        wait_until(following)
+
+        raw.ask("deregister", id="legacy/1")
+        agent.signal(signal.SIGSTOP)
+        try:
+            wait_until(lambda: "away" in "".join(render.lines) or out.read_text() == "0")
+        finally:
+            agent.signal(signal.SIGCONT)
+        wait_until(lambda: out.read_text() == "0" and following())
+
+        assert agent.stop() == 0
+        agent = stack.enter_context(start_agent(directory))
+        wait_until(following)
+
+
+def test_a_door_that_stops_sends_its_last_counts(agent, disco):
+    disco.register("last", port=80, address="127.0.0.1")
+    with DnsDoor(agent.socket) as dns:
+        assert dns.ready().addresses("last.service")
+        wait_until(lambda: counted(agent.socket, "last"))
+        assert dns.addresses("last.service")  # within the pause after that batch
+        dns.stop()
+
+    wait_until(lambda: counted(agent.socket, "last") == {("last", "dns"): (2, 0, 0)})

@@ -148,7 +148,9 @@ class LookupCounting:
         origins = self._counts.origins() | {origin for _, origin in self._origins.values()}
         uids = (it for it in origins if isinstance(it, int))
         pending += filter(None, map(self._context.logins.prepare, uids))
-        if self._counts.has_unknown_names and (reading := self._known.read_former()):
+        # A follower that goes on after a restart has made no lookup, and its service may be gone.
+        may_be_former = self._counts.has_unknown_names or any(self._followers())
+        if may_be_former and (reading := self._known.read_former()):
             pending.append(reading)
 
         def answer() -> None:
@@ -192,10 +194,11 @@ class LookupCounting:
         yield page
 
     def _row(self, usage: Usage) -> tuple[object, ...]:
-        (service, via, origin), tally, following = usage
+        (service, via, origin), tally, following, is_unknown = usage
         caller = origin if isinstance(origin, str) else self._context.logins.name(origin)
         lookups = tally.found + tally.found_none
-        return service, via, caller, lookups, tally.found_none, tally.last_ms, following
+        counts = lookups, tally.found_none, tally.last_ms, following
+        return service, via, caller, *counts, is_unknown
 
 
 def _add_usable(found: set[str], rows: list[Row], most: int) -> None:

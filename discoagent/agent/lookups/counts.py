@@ -19,6 +19,7 @@ class Usage(NamedTuple):
     key: Key
     tally: Tally
     following: int
+    is_unknown: bool
 
 
 class Counts:
@@ -73,15 +74,16 @@ class Counts:
                     key = key if room >= 0 else self._services.overflow_key(key.via)
                 following[key] += each[1]
             yield None
-        unknown = self._unknown
-        tables = [self._services.rows, self._services.overflow_rows]
+        services, unknown = self._services, self._unknown
+        tables = [services.rows, services.overflow_rows]
         tables += [unknown.rows, unknown.overflow_rows] if names_unknown else [self._unknown_totals]
         for table in tables:
+            is_unknown = table is not services.rows and table is not services.overflow_rows
             for key in list(table):
                 if (tally := table.get(key)) is not None:  # a pause may have removed it
-                    yield Usage(key, tally, following.pop(key, 0))
+                    yield Usage(key, tally, following.pop(key, 0), is_unknown)
         for key, number in following.items():
-            yield Usage(key, Tally(), number)
+            yield Usage(key, Tally(), number, key.service == UNKNOWN)
 
     def _has_row(self, key: Key) -> bool:
         return key in self._services.rows or key in self._unknown.rows

@@ -6,12 +6,17 @@ import click
 
 from discoagent.cli.command import GlobalOptions, completes, subcommand
 from discoagent.cli.views import Column, TableView, When, plain
-from discoagent.model.lookups import OTHERS, UNKNOWN
+from discoagent.model.lookups import OTHERS, UNKNOWN, Lookup
+
+
+def _service(row: Lookup) -> str:
+    name = row["service"]
+    return f"{name} {UNKNOWN}" if row["unknown"] and name != UNKNOWN else name
 
 
 def _columns(when: When) -> tuple[Column[Any], ...]:
     return (
-        Column("SERVICE", lambda it: it["service"]),
+        Column("SERVICE", _service),
         Column("VIA", lambda it: it["via"]),
         Column("CALLER", lambda it: plain(it["caller"]) or "-"),
         Column("LOOKUPS", lambda it: str(it["lookups"])),

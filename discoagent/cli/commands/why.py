@@ -320,7 +320,7 @@ def sentences(it: JsonView, then: str) -> Iterator[str]:
     if it["port"] is not None:
         yield f"its port was tried {span(it['dialled_ms'])} {then}: {PORTS[it['port']]}"
     if it["refused_by"]:
-        yield f"{it['refused_by']} got `connection refused` from it {span(it['refused_ms'])} {then}"
+        yield f"{it['refused_by']} found its port closed or mute {span(it['refused_ms'])} {then}"
     if it["farewell"]:
         yield "it announced that it stops"
     if it["silent"]:

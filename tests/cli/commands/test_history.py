@@ -338,7 +338,7 @@ def test_why_with_little_evidence(tmp_path: Path, ask: Ask) -> None:
         "Evidence: never seen directly",
         "Evidence: it answered a probe sent 2.0s ago",
         "Evidence: its port was tried 100ms ago: it answers",
-        "Evidence: h2 got `connection refused` from it 900ms ago",
+        "Evidence: h2 found its port closed or mute 900ms ago",
         "Evidence: it announced that it stops",
         "Incarnation: 7",
     ]

@@ -18,18 +18,20 @@ class FollowedServices:
         self._batch = LookupBatch()
         self._services: set[str] = set()
         self.is_due = False
-        """True if the agent lacks something: the services have changed, or it has restarted."""
+        """True if the agent may lack something."""
         self._reported_by: object = None  # the connection; the agent forgets the followers with it
 
-    def update(self, used: Mapping[str, int]) -> None:
-        """Take the number of instances of each service in a new text."""
+    def update(self, used: Mapping[str, int] | None) -> None:
+        """Take the number of instances of each service in a new text, if there is one."""
+        if used is None:
+            return
         for service in self._services - used.keys():
             self._batch.follow(service, -1)
         for service in used.keys() - self._services:
             self._batch.follow(service, 1)
             self._batch.count(service, used[service] > 0)
-        self.is_due |= self._services != used.keys()
         self._services = set(used)
+        self.is_due = True  # also without a change: a timeout may have closed the connection
         self.report_if_due()
 
     def report_if_due(self) -> None:
