@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.agent.harness import STEADY_GRACE
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site, send_change
 from tests.waiting import wait_until
@@ -28,6 +29,7 @@ def states(application):
 def test_a_peer_sees_no_event(code_of):
     with Site() as site:
         (site.directory / "services.d").mkdir()
+        site.flags += ["--set", f"timing.restart_grace={STEADY_GRACE:g}s"]
         peer = site.host("a").start(code_of(PREVIOUS))
         (site.directory / "services.d/web.toml").write_text(FILE)
         host = site.host("b").start(code_of(PREVIOUS), "--join", peer.bind)

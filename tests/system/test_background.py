@@ -32,7 +32,7 @@ def assert_fails(process, *, is_logged=True):
     process.expect_traceback()
     process.expect_end(INTERNAL_ERROR)
     assert process.code() == INTERNAL_ERROR
-    assert ("MemoryError: on purpose" in process.lines) == is_logged
+    assert ("MemoryError: on purpose" in process.lines) == is_logged, "\n".join(process.lines)
 
 
 @pytest.mark.quick("checkpoint")
