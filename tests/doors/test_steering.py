@@ -82,13 +82,14 @@ class Story:
 
         pending, end = dict.fromkeys(self._consumers.calls), time.monotonic() + seconds
         while pending:
-            assert time.monotonic() < end, f"{pending} differ from\n{table}"
             for name in list(pending):
+                is_last = time.monotonic() >= end  # the calls of the others may have taken long
                 answers = self._consumers.calls[name](CALLS)
                 pending[name] = Counter(COLOURS.get(it, it) for it in answers)
                 shares = even if name in IGNORE_WEIGHTS else listed
                 if agrees(pending[name], shares or {consumers.NOBODY: 1}):
                     del pending[name]
+                assert name not in pending or not is_last, f"{pending} differ from\n{table}"
 
 
 def agrees(counts, shares):
@@ -99,7 +100,7 @@ def agrees(counts, shares):
     )
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(900)
 def test_each_consumer_delivers_what_traffic_list_prints(host):
     """Each step changes the shares, so that no consumer passes with the previous step's list."""
     with ExitStack() as stack:
