@@ -9,6 +9,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from functools import partial
+from itertools import batched
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
@@ -92,6 +93,10 @@ def through(port, timeout=DEADLINE):
     return address_of(get(port, host="web", timeout=timeout))
 
 
+def _each(call, numbers):
+    return [call() for _ in numbers]
+
+
 class Consumers:
     """The proxies and the clients. `calls` has a function for each, which makes so many calls."""
 
@@ -120,7 +125,9 @@ class Consumers:
         self.calls["gRPC"] = self._by_grpc
 
     def _repeat(self, call, count):
-        return self._host.inside(lambda: [call() for _ in range(count)])
+        """Each batch has the whole deadline."""
+        batches = batched(range(count), 20, strict=False)
+        return [it for some in batches for it in self._host.inside(partial(_each, call, some))]
 
     def _by_adapter(self):
         try:
