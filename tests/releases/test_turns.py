@@ -30,7 +30,7 @@ def test_the_previous_release_counts_relays_and_survives_a_rollback(code_of):
         wait_until(lambda: "a" in c.ask("status")["turns"])
         a.start(previous).wait_caught_up()
         assert state(a) == "maint"
-        a.ask("maint", on=False)
+        previous.discoctl(a, "maint", "off", "--node-only")
         with Disco(c.socket, timeout=DEADLINE) as disco:
             with pytest.raises(TimeoutExpired, match=r"a has a turn \(kernel\)"):
                 disco.wait_turn(timeout=2)

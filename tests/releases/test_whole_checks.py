@@ -137,3 +137,26 @@ def test_the_previous_container_door_keeps_a_query(code_of):
 
         wait_until(lambda: len(listed(host)) == 2)
         wait_requested(paths)
+
+
+@pytest.mark.parametrize("changed", ["path", "weight"])
+def test_a_watch_on_the_upgraded_host_gets_what_is_published_otherwise(code_of, changed):
+    previous = code_of(PREVIOUS)
+    with Site() as site, server(200) as (port, _):
+        (host,) = site.cluster(previous)
+        path = "/ping/0123456789abcdef" if changed == "path" else "/health"
+        check = Check.http(f"http://127.0.0.1:{port}{path}", "100ms").packed()
+        host.ask("register", service="db", lifetime=["static"], checks=[check])
+        host.ask("register", service="plain", lifetime=["static"])
+        wait_until(lambda: listed(host))
+        if changed == "weight":
+            previous.discoctl(host, "traffic", "weight", "db", "19")
+        application = host.application(previous)
+        application("watch")
+
+        host.stop()
+        host.start(TODAY).wait_caught_up()
+        host.ask("register", service="last", lifetime=["static"])
+
+        wait_until(lambda: ["added", "last/last@a"] in application("events"))
+        assert sorted(application("events")) == [["added", "last/last@a"], ["updated", "db/db@a"]]

@@ -8,6 +8,7 @@ from discoagent.agent.events.log_store import LogStore, continued
 from discoagent.agent.events.resume import Resumer
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.registry.local_registry import LocalRegistry
+from discoagent.agent.stored.migration import may_be_published_otherwise
 from discoagent.agent.stored.persistence import Persistence
 from discoagent.agent.stored.rows import clock_of
 from discoagent.agent.stored.traffic import has_unapplied_rules
@@ -37,7 +38,9 @@ class EventStream:
             loop=loop,
             wall_ms=wall_ms,
         )
-        clock = None if has_unapplied_rules(former.entries) else clock_of(former.entries)
+        rows = former.entries
+        has_silent_changes = has_unapplied_rules(rows) or may_be_published_otherwise(rows)
+        clock = None if has_silent_changes else clock_of(rows)
         continues = continued(former, self._me, clock)
         self._event_log = EventLog(replica, wall_ms, continues)
         self._log_store = LogStore(

@@ -62,6 +62,11 @@ def test_a_client_that_may_not_ask(agent, door):
     assert sum(STRANGER in it for it in door.lines) == 1
 
 
+def test_another_datacenter_without_a_gateway(agent, door):
+    assert door.ask("db.service.west").rcode() == dns.rcode.SERVFAIL
+    assert is_reported(agent, door, "db.service.west.consul gets SERVFAIL")
+
+
 def test_answers_with_a_gap(agent, door):
     with Disco(agent.socket, timeout=DEADLINE) as disco:
         for port in range(1, 21):
