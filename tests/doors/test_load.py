@@ -181,8 +181,11 @@ def test_blocking_queries_beyond_the_room_all_get_their_answer(host: Host) -> No
         clients = [stack.enter_context(asking(door, f"{path}&filter={it}")) for it in others]
         door.ask("/v1/services")
         host.disco.register(service, port=56, static=True)
-        with ThreadPoolExecutor(len(clients)) as pool:
-            assert list(pool.map(rows_read, clients)) == list(counts)
+        waiting = dict(zip(clients, counts, strict=True))
+        while waiting:  # one deadline for each answer, because they are sent one after another
+            begun, _, _ = select.select(waiting, [], [], DEADLINE)
+            assert begun
+            assert [rows_read(it) for it in begun] == [waiting.pop(it) for it in begun]
 
 
 @pytest.mark.soak
