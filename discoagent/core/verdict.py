@@ -23,7 +23,7 @@ The failure detector applies the verdict, and postpones `down` while this node m
 
 from math import inf
 
-from discoagent.core.effects import NodeState
+from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.peer import NEVER, Peer
 from discoagent.core.timing import CONNECT_TIMEOUT, Timing
 
@@ -54,7 +54,10 @@ def _judge_refusing(peer: Peer, timing: Timing, now: float) -> Verdict:
     if peer.port.is_mute:
         how, absence = "accepts connections and sends nothing", silence - timing.heartbeat_interval
     else:
-        how, absence = "refuses connections", min(silence, now - peer.port.refused_since)
+        # A witness does not say which of the two it has found.
+        is_told = peer.port.refusal_seen_by and peer.port.outcome is not DialOutcome.REFUSED
+        how = "is closed or mute" if is_told else "refuses connections"
+        absence = min(silence, now - peer.port.refused_since)
     if absence > timing.restart_grace:
         return NodeState.DOWN, f"its port {how}, silent for {silence:.1f} s"
     if now > _host_fails_at(peer, timing):

@@ -325,7 +325,7 @@ class TestGone:
     def test_peers_report_a_refusal(self, detector: FailureDetector, b: Peer) -> None:
         """It is dated from our question; one from before the last sign is ignored."""
         assert detector.on_report(b, told(0, 2.0, refused=0.5), asked(12.0), "c", 12.2) == [
-            changed(NodeState.ALIVE, NodeState.RESTARTING, "its port refuses connections")
+            changed(NodeState.ALIVE, NodeState.RESTARTING, "its port is closed or mute")
         ]
         assert b.port.refused_at == 11.5
         assert detector.on_report(b, told(0, 2.0, refused=9.0), asked(12.0), "d", 12.2) == []

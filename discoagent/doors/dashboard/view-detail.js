@@ -341,7 +341,7 @@ function evidenceFacts(it) {
     ["Seen by", it.told_by && `${it.told_by}, ${ago(it.told_ms)}`],
     ["Asked", witnesses.join("\n")],
     ["Port", it.port && `${PORT_TEXT[it.port] ?? it.port}, tried ${ago(it.dialled_ms)}`],
-    ["Refused", it.refused_by && `to ${it.refused_by}, ${ago(it.refused_ms)}`],
+    ["Closed or mute", it.refused_by && `for ${it.refused_by}, ${ago(it.refused_ms)}`],
     ["Farewell", it.farewell && "the agent announced that it stops"],
     [
       "Others",
