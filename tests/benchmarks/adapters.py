@@ -4,6 +4,8 @@ The CPU time of the calling thread for a GET, as the mean of a series without pa
 instance has an address of its own. The bare library draws among the same addresses, with pools of
 the same size, so both sides connect equally often.
 "after a pause": single requests, each of which has to ask the agent.
+
+In a series an adapter asks the agent every 50 ms. The agent's own time is not counted.
 """
 
 import asyncio

@@ -7,6 +7,10 @@ used twice. Each age is measured at rest, with no instance left. Nodes are forgo
 
 The agent's tables of former nodes and users have a sixteenth of their size, so that they are
 full after 1,024 hosts. With --full-tables they have all of it, and the churn is longer.
+
+Two rounds of churn take 10 to 15 minutes, and are too few to show where memory levels off. The
+state directory grows until the churn has replaced the 50,000 events of the stored log. Threads,
+descriptors and CPU time are those of all three processes.
 """
 
 import os

@@ -4,6 +4,11 @@ Four instances answer in 4 ms, and one of them is sick. A call has met it if it 
 failed, or took as long as a timeout: 0.4 s in haproxy, and 0.5 s in the callers. On an overloaded
 machine healthy calls do that too.
 "new": a client for each call.
+
+haproxy has `balance leastconn` and `observe layer7 error-limit 3`. The clients have
+`trust_env=False`, because with `SSL_CERT_FILE` set, each new httpx client would load the
+certificates again. The time of a call includes the caller's own wait for a processor, so a starved
+caller does not notice a slow instance.
 """
 
 import asyncio

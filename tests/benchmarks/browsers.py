@@ -12,6 +12,9 @@ closes half of 500 sockets, each of which is in 10 rooms of 10. Both run without
 their floor is the commit of `--baseline`.
 
 Needs the dependency group `doors`, and `.ci/npm`.
+
+Use an idle machine: an overloaded server merges diffs, which lowers its cost, and each timeout of a
+client adds another join. With the `authorize` that blocks, the joins cannot take less than 160 s.
 """
 
 import resource

@@ -3,6 +3,12 @@
 The agent is a bystander, a host with topic watches, or a gateway, among real or synthetic hosts.
 The floor of a cost is the baseline, and that of a delay is the same cluster without load. The last
 case offers twice the rate that saturates the agent. `--case` selects cases.
+
+For `overload` the agent is slowed down, so that one generator can offer twice its limit: it runs at
+`nice` 8 on one core beside a busy loop. The rate rises in steps of 30 % until the event loop has no
+idle time, and then doubles. The case fails if the generator falls behind, if the watch shows a
+removal or a reset, if peak memory grows by more than a tenth in the second half, or if the agent
+does not agree with the hosts afterwards. `test_saturation.py` runs it as a soak.
 """
 
 from collections.abc import Sequence

@@ -4,6 +4,9 @@ One process sends paced messages of 100 bytes to another: to one channel, to a g
 a group of 500; then to a group of one without a pause. The figures are the CPU time of all
 processes for a message, with both agents or the Redis server, and the time until the last member
 has it. The floors need redis-server and `pip install channels_redis hiredis`.
+
+Each member is a task that calls `receive`. There are no consumers or WebSockets, which cost the
+same with any layer. Each figure is the median of five rounds, in which the layers take turns.
 """
 
 import json

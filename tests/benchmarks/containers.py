@@ -3,6 +3,9 @@
 The idle door follows a mock engine, whose containers all have a port and a HEALTHCHECK. The changes
 are of real containers under podman, which needs root. Each is timed from the return of its command,
 and `kill -9` from just before the signal. Its floor is the kernel's notice of the same end.
+
+podman sends its event before a HEALTHCHECK runs, so the result waits for the door's next
+comparison.
 """
 
 import os

@@ -4,6 +4,10 @@ Two datacenters have two gateways and two other agents each. A registration in w
 watcher in east has it, beside one until a watcher on another agent of west has it; also through a
 relay that delays by 40 ms each way. A query of a held view through the client is beside the same
 query of equal instances on another agent of the own mesh. It ends with the benchmark `cells`.
+
+Each change waits until the gateways have asked again, so one that follows another closely takes up
+to a round trip longer. The bytes are those of all four connections in both directions, without the
+headers of TCP and IP.
 """
 
 import time

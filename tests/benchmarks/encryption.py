@@ -3,6 +3,8 @@
 The latency from a registration to a watcher on another agent, in turns; then idle agents, and the
 CPU time of connections and of messages to many peers, both ends included. Also the same
 latency while a hostile node of the cluster sends 10,000 changes a second, or opens connections.
+
+Beside the hostile node an agent takes most of a core, so that ratio follows the machine's speed.
 """
 
 import subprocess

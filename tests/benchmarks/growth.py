@@ -3,6 +3,9 @@
 The floor is the same beside 4,000, in a second cluster that is asked by turns. Each has two agents
 with a key: one with both doors, and one with the other instances, in services of 20,
 each with an address of its own.
+
+The memory of an instance is the difference of the two clusters' RSS, divided by the difference of
+their sizes. That leaves out the bounded caches, which are full in both.
 """
 
 import time

@@ -4,6 +4,14 @@ Each agent has one static instance, and a watch of all. The restart must cause n
 watch must then show the removal of the killed agents' instances, and nothing else. One machine
 cannot restart so many agents within the default grace, so every time in `[timing]` is lengthened
 by `--factor`. The floor of memory and descriptors is the first agent while it is alone.
+
+The agents start four at a time. One that has joined gets `nice` 10, because one that starts would
+otherwise get little more CPU time than each idle peer. They agree when each lists exactly the
+running agents, in their present incarnations, and exactly their instances.
+
+On two cores this needs `--factor 10`, about 25 minutes and 12 GB. The idle agents take one of the
+cores, so the times say little about separate hosts. If an agent misses `restart_grace`, or the wave
+of restarts does not end, raise the factor.
 """
 
 import os

@@ -3,6 +3,8 @@
 Such a log has a row for each event. The last release writes 5,000 or 50,000 events, which are then
 split into rows. Ten jobs come and go, and `db` has one event. The floor is the same log with
 full rows. The growth is the time for the large log over that for the small one.
+
+The two sizes run one after the other, so the growth includes any change in the machine's speed.
 """
 
 import sqlite3

@@ -2,6 +2,9 @@
 
 With `--baseline`, the floor is the door of that commit. Both follow one agent, and take turns.
 A further door has `a_record_limit`. Its floors are the unlimited answer, and a small service.
+
+The instances have IP addresses. If one had a host name, each query would read all addresses of the
+service, with or without a limit.
 """
 
 import statistics

@@ -3,6 +3,12 @@
 The cases are steady load among busy hosts, the kill of the web process, a restart of the agent, a
 lookup by key, a host that goes down, and a bystander of a calm cluster. `--case` selects them. The
 floor is the baseline, and goals that are ratios apply to a baseline of 0.9.0.
+
+A stall is the CPU time of the event loop while one `ping` waits; a separate process pings every 5
+ms. The CPU times of `deployment`, `restart` and `host-down` include these pings. `--seconds` is the
+duration of `steady` and `calm`, and otherwise the time between the setup and the event. Short runs
+can miss rare disk writes. The baseline replaces only the agents: the web process speaks the local
+API directly, and resumes as the library does.
 """
 
 from collections.abc import Callable, Mapping, Sequence

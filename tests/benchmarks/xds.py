@@ -4,6 +4,9 @@ An instance is registered on one agent, and the door follows another. Each strea
 of its own, and asks for what a gRPC channel does. The floor of the memory is the DNS door, and
 that of the delay a raw watcher on the door's agent. The floor of the CPU time is what it takes to
 write the same responses to a TCP socket.
+
+Times are medians of 30 changes, and the CPU time includes the clients' ACKs. Each change encodes
+and sends the service's whole list, so its cost grows with the service.
 """
 
 import itertools
