@@ -100,7 +100,8 @@ def test_the_datacenter_is_that_of_the_http_door(host: tuple[Disco, DnsDoor], tm
         assert named.addresses("a.node.fra1") == {"127.0.0.1"}
         assert named.ask("a.node.dc2").rcode() == dns.rcode.SERVFAIL
         named.stop()
-        assert not any("datacenter" in it for it in named.lines)
+        (reported,) = [it for it in named.lines if "datacenter" in it]
+        assert "a.node.dc2.consul gets SERVFAIL" in reported
 
 
 def test_answers_come_from_the_address_that_was_asked(host: tuple[Disco, DnsDoor]) -> None:
