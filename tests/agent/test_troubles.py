@@ -125,10 +125,10 @@ def test_a_quota_of_watches(agent):
 
 def test_a_quota_of_connections(agent):
     with ExitStack() as stack, suppress(AgentUnavailable):
-        files = agent.files
+        before = agent.sockets
         for _ in range(10):
             stack.enter_context(agent.raw()).ask("ping")
-    wait_until(lambda: agent.files <= files)
+    wait_until(lambda: agent.sockets <= before)
 
     assert_reported(agent, "connections", "connections to this agent, the maximum for one user")
 
