@@ -7,9 +7,9 @@ many calls on one channel, and prints their answers as a line of JSON.
 import json
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
-from itertools import batched
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
@@ -93,15 +93,14 @@ def through(port, timeout=DEADLINE):
     return address_of(get(port, host="web", timeout=timeout))
 
 
-def _each(call, numbers):
-    return [call() for _ in numbers]
+def _repeat(call, count):
+    return [call() for _ in range(count)]
 
 
 class Consumers:
-    """The proxies and the clients. `calls` has a function for each, which makes so many calls."""
+    """The proxies and the clients."""
 
     def __init__(self, host, stack: ExitStack, addresses):
-        self._host = host
         start_proxies(host, stack)
         catalog = "--providers.consulcatalog"
         traefik = [*TRAEFIK, f"--entrypoints.web.address=127.0.0.1:{TRAEFIK_BY_CONSUL}"]
@@ -121,13 +120,17 @@ class Consumers:
         ports = PROXIES | {"Traefik by Consul": TRAEFIK_BY_CONSUL}
         single = {name: partial(through, port) for name, port in ports.items()}
         single |= {"httpx": self._by_adapter, "/v1/resolve": self._by_resolve}
-        self.calls = {name: partial(self._repeat, it) for name, it in single.items()}
-        self.calls["gRPC"] = self._by_grpc
+        self._calls = {name: partial(_repeat, it) for name, it in single.items()}
+        self._calls["gRPC"] = self._by_grpc
+        self.names = list(self._calls)
+        self._callers = stack.enter_context(
+            ThreadPoolExecutor(len(self.names), initializer=host.lab.enter, initargs=[1])
+        )
 
-    def _repeat(self, call, count):
-        """Each batch has the whole deadline."""
-        batches = batched(range(count), 20, strict=False)
-        return [it for some in batches for it in self._host.inside(partial(_each, call, some))]
+    def answers(self, names, count):
+        """Let these consumers make so many calls each, side by side. Return the answers by name."""
+        begun = {name: self._callers.submit(self._calls[name], count) for name in names}
+        return {name: it.result() for name, it in begun.items()}
 
     def _by_adapter(self):
         try:

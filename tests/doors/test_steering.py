@@ -80,16 +80,15 @@ class Story:
         usable = Counter(it.tags[0] for it in self._disco.list("web"))
         even = {colour: count / usable.total() for colour, count in usable.items()}
 
-        pending, end = dict.fromkeys(self._consumers.calls), time.monotonic() + seconds
+        pending, end = dict.fromkeys(self._consumers.names), time.monotonic() + seconds
         while pending:
-            for name in list(pending):
-                is_last = time.monotonic() >= end  # the calls of the others may have taken long
-                answers = self._consumers.calls[name](CALLS)
+            is_last = time.monotonic() >= end  # so a slow round is followed by a further one
+            for name, answers in self._consumers.answers(pending, CALLS).items():
                 pending[name] = Counter(COLOURS.get(it, it) for it in answers)
                 shares = even if name in IGNORE_WEIGHTS else listed
                 if agrees(pending[name], shares or {consumers.NOBODY: 1}):
                     del pending[name]
-                assert name not in pending or not is_last, f"{pending} differ from\n{table}"
+            assert not (pending and is_last), f"{pending} differ from\n{table}"
 
 
 def agrees(counts, shares):
