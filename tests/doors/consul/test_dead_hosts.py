@@ -13,7 +13,7 @@ from tests.doors.beside_consul.systems import OFFLINE, own_network
 from tests.doors.beside_consul.test_programs import needs
 from tests.doors.door import HttpDoor
 from tests.processes import Running
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -71,33 +71,46 @@ def test_the_routes_until_the_node_is_forgotten():
         assert [it.result() for it in waiting] == [[], []]
 
 
-@pytest.mark.doors
-@needs("consul")
-def test_consul_watch_reports_a_death_and_a_return_but_no_restart_or_leave():
-    with own_network(), hosts(grace="8s") as (cluster, door):
-        flags = [f"-http-addr=127.0.0.1:{door.port}", "-type=checks", "-state=critical"]
+@contextmanager
+def consul_watch(door):
+    """Yield a function that returns the lists of critical checks that Consul has reported."""
+    flags = [f"-http-addr=127.0.0.1:{door.port}", "-type=checks", "-state=critical"]
+    with Running(["consul", "watch", *flags, "cat"], OFFLINE) as watch:
 
         def reports():
             return [brief(json.loads(it)) for it in watch.lines if it.startswith("[")]
 
-        def wait_for_web(state):
-            wait_until(lambda: [it["state"] for it in door.ask("/v1/instances").json] == [state])
+        wait_until(reports)
+        yield reports
 
-        with Running(["consul", "watch", *flags, "cat"], OFFLINE) as watch:
-            wait_until(reports)
-            cluster["b"].stop()
-            wait_for_web("restarting")
-            cluster.start("b")
-            wait_for_web("passing")
-            with Disco(cluster["c"].socket) as disco:
-                disco.leave()
-            wait_until(lambda: door.ask("/v1/agent/members").json[2]["Status"] == MEMBER_LEFT)
-            assert door.ask("/v1/health/node/c").json == []
-            assert reports() == [[]]
 
-            cluster["b"].signal(signal.SIGSTOP)
-            wait_until(lambda: reports() == [[], DEAD])
-            assert door.ask("/v1/health/service/web").json == []
-            cluster["b"].signal(signal.SIGCONT)
-            wait_until(lambda: reports() == [[], DEAD, []])
-            wait_for_web("passing")
+def wait_for_web(door, state):
+    wait_until(lambda: [it["state"] for it in door.ask("/v1/instances").json] == [state])
+
+
+@pytest.mark.doors
+@needs("consul")
+def test_consul_watch_reports_no_restart_or_leave():
+    grace = f"{3 * DEADLINE}s"
+    with own_network(), hosts(grace) as (cluster, door), consul_watch(door) as reports:
+        cluster["b"].stop()
+        wait_for_web(door, "restarting")
+        cluster.start("b")
+        wait_for_web(door, "passing")
+        with Disco(cluster["c"].socket) as disco:
+            disco.leave()
+        wait_until(lambda: door.ask("/v1/agent/members").json[2]["Status"] == MEMBER_LEFT)
+        assert door.ask("/v1/health/node/c").json == []
+        assert reports() == [[]]
+
+
+@pytest.mark.doors
+@needs("consul")
+def test_consul_watch_reports_a_death_and_a_return():
+    with own_network(), hosts(grace="0") as (cluster, door), consul_watch(door) as reports:
+        cluster["b"].signal(signal.SIGSTOP)
+        wait_until(lambda: reports() == [[], DEAD])
+        assert door.ask("/v1/health/service/web").json == []
+        cluster["b"].signal(signal.SIGCONT)
+        wait_until(lambda: reports() == [[], DEAD, []])
+        wait_for_web(door, "passing")
