@@ -11,7 +11,7 @@
 The start and the end of a process ask for no sync: a start of the agent finds out about them.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from discoagent.agent.host.credentials import process_of, same_identity
 from discoagent.agent.local_api.refusals import OverQuota
@@ -36,10 +36,13 @@ class IdMaintenance:
         found = self._table.get(_name(entry.key, entry.owner))
         return found if found is not None and found.absent_ms is None else None
 
-    def absent(self) -> list[UserKey]:
-        """Return the ids whose next instance will begin in maintenance."""
-        now_ms, items = self._wall_ms(), self._table.items()
-        return [name for name, it in items if it.absent_ms is not None and not it.is_over(now_ms)]
+    def absent(self) -> Iterator[tuple[Key, int]]:
+        """Yield each id whose next instance will begin in maintenance, with its user."""
+        now_ms = self._wall_ms()
+        for uid, ids in self._table.by_user.items():
+            for key, it in ids.items():
+                if it.absent_ms is not None and not it.is_over(now_ms):
+                    yield key, uid
 
     # -- requests
 
