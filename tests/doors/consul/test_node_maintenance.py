@@ -4,8 +4,12 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from discoagent import Disco
 from tests.waiting import DEADLINE
+
+pytestmark = pytest.mark.thorough
 
 
 def test_it_may_take_longer_than_other_requests(host):
