@@ -4,6 +4,10 @@ The agent is a bystander, a host with topic watches, or a gateway, among real or
 The floor of a cost is the baseline, and that of a delay is the same cluster without load. The last
 case offers twice the rate that saturates the agent. `--case` selects cases.
 
+Costs cover one commit period of 5 s, unless `--seconds` adds more; shorter runs skip the warm-up.
+`bystander-10000`, `broadcasts` and `overload` run without the baseline. The senders of `broadcasts`
+share the agent's cores, so the highest delivered rate is a lower bound of its capacity.
+
 For `overload` the agent is slowed down, so that one generator can offer twice its limit: it runs at
 `nice` 8 on one core beside a busy loop. The rate rises in steps of 30 % until the event loop has no
 idle time, and then doubles. The case fails if the generator falls behind, if the watch shows a

@@ -7,7 +7,8 @@ query of equal instances on another agent of the own mesh. It ends with the benc
 
 Each change waits until the gateways have asked again, so one that follows another closely takes up
 to a round trip longer. The bytes are those of all four connections in both directions, without the
-headers of TCP and IP.
+headers of TCP and IP. The viewed services are on one node, so a change also moves the positions of
+the others, which a gateway sends at most every 5 s. The WAN has its key, and the clusters none.
 """
 
 import time

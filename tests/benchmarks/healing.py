@@ -2,7 +2,8 @@
 options.
 
 Every time is taken from just before the fault, or just after the healing, to the moment when the
-last of the remaining hosts' applications saw the event.
+last of the remaining hosts' applications saw the event. Each host is a network namespace, so this
+needs root. The agents have no key.
 """
 
 import statistics

@@ -3,6 +3,7 @@
 Some or all of them restart at once; busy loops take the core; one agent gets half of the CPU
 time that it needs. The mesh is at rest when every agent lists all alive, and the core is within ten
 points of its idle load. Bystanders are the agents that neither restarted nor were held.
+The result depends strongly on the core's spare time.
 """
 
 import signal

@@ -4,6 +4,9 @@ One at a time through the client library, beside a bare ZeroMQ echo over ipc. In
 the essential work of an owner and one replica in straight loops. Then the time from the last answer
 until every peer holds all of them. Then the time of a newcomer, from the start of its process until
 it is ready: beside a start in an empty cluster, plus the time to unpack and store as many records.
+
+The pipeline's floor has no validation, quotas, event log or SQLite, and one replica instead of two.
+The newcomer's floor does not validate bodies.
 """
 
 import statistics

@@ -4,6 +4,7 @@ Each figure is the CPU time or the memory of the server plus that of its agent, 
 commit of `--baseline`. The goals assume 0.11.0 as that commit. A topic has a watch and a listener.
 Joins come one at a time. A restart is clean, and lasts from the signal to the old agent until both
 processes are at rest, and the first, the middle and the last topic have had a message and a diff.
+It is a single sample, and includes the agent's own stop and start.
 
 `idle` has 10,000 topics without metas in a `PresenceApp` whose sockets are in memory, and 100,000
 with today's code alone. `tracked` has 5,000 with one meta each. `door` has 10,000 at the HTTP door.

@@ -1,5 +1,7 @@
 """The longest stalls of agents with 20,000 instances, in work that concerns many of them at once.
 
+`idle-rule` is a rule that selects none of a large service. `mass-exit` is the exit of a process
+with half of the instances. `remote-catalog` is a query for all services of another datacenter.
 A stall is the CPU time of an agent's event loop while one `ping` waits.
 """
 

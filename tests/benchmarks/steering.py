@@ -1,7 +1,8 @@
 """The cost of a traffic rule: until a watcher sees it, for many instances, and among many peers.
 
 The first figure runs from the request at one agent, over the instance's agent, to a watcher on a
-third. A stall is the CPU time of the agent's event loop while one `ping` waits.
+third. A stall is the CPU time of the agent's event loop while one `ping` waits. The last rows
+have one agent among 1,000 synthetic peers with a key, each of which acknowledges the change.
 """
 
 import statistics

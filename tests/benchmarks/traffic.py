@@ -2,6 +2,7 @@
 
 The cluster is at rest, with ten services on each node. A broadcast counts once for each
 receiver. The overhead of TCP, ZeroMQ and encryption is left out, and so is a heartbeat's topic.
+A heartbeat has the same size in any cluster, so the traffic is linear in the number of peers.
 """
 
 from dataclasses import replace

@@ -2,6 +2,10 @@
 
 A stall is the CPU time of the agent's event loop while one `ping` waits. It covers the whole
 request, until its answer. The simulator counts the flags of hosts that all begin at one moment.
+
+The turn has one agent among 1,000 synthetic peers, all of which it must read. The pause selects a
+node with 20,000 instances; its rows include the list, the end of the pause, and both agents.
+A stall may have another cause than the guard, such as a garbage collection.
 """
 
 import time

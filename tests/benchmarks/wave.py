@@ -3,6 +3,7 @@
 Every time in `[timing]` is lengthened by `--factor`. The wave is over when every agent lists all
 alive, and the load is within ten points of the idle one. One Hello and one request from each peer
 would do for a restarted agent. With `--baseline` and `--runs`, the two take turns.
+These counts depend less on the machine than times do.
 """
 
 import signal

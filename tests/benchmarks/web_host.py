@@ -8,7 +8,12 @@ A stall is the CPU time of the event loop while one `ping` waits; a separate pro
 ms. The CPU times of `deployment`, `restart` and `host-down` include these pings. `--seconds` is the
 duration of `steady` and `calm`, and otherwise the time between the setup and the event. Short runs
 can miss rare disk writes. The baseline replaces only the agents: the web process speaks the local
-API directly, and resumes as the library does.
+API directly, and resumes as the library does. `lookup` uses the current library.
+
+`deployment` and `host-down` have three real agents: the owner, a watcher of all topics, and a
+bystander. In `host-down` the owner's agent is frozen, with `restart_grace = 0`, and later returns.
+`steady` measures its stall after its other costs. The writes of a single event include only the
+commits that fall within it.
 """
 
 from collections.abc import Callable, Mapping, Sequence
