@@ -123,7 +123,9 @@ def test_a_kept_server_with_a_full_accept_queue_stays_until_its_host_loses_power
         assert caller.listing() == {"db/1@h2"}
 
         waiting = stack.enter_context(lab.socket(1, socket.AF_INET, socket.SOCK_STREAM))
-        waiting.connect((lab.ipv4(2), 5432))  # it fills the queue
+        waiting.setblocking(False)  # an attempt that the agent closed late may be queued already
+        waiting.connect_ex((lab.ipv4(2), 5432))
+        until(lambda: lab.run(2, ["ss", "-Hltn", "sport = 5432"]).split()[1] == "1", "a full queue")
         assert not watched(lambda: not caller.listing(), 12.0)
 
         lost_at = now()
