@@ -4,7 +4,6 @@ A fourth host has nginx, with the manual's template. Nobody types a command on t
 """
 
 import re
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -23,15 +22,15 @@ from tests.lab.test_service_proxies import (
     has_even_shares,
     requesting,
 )
-from tests.lab.waiting import SLACK, until, watched
+from tests.lab.waiting import until, watched
 from tests.manual.documents import MANUAL
 
 PROXY, SERVERS = 1, (2, 3, 4)
 SETTLE_SECONDS = 20  # the default
-LEAD_SECONDS = 4  # to enable the timers
 RUNBOOK = (MANUAL / "runbooks.md").read_text(encoding="utf-8")
 PATCH_UNITS = dict(re.findall(r"(?ms)^```ini\n# (\S+/patch\.\w+)\n(.*?)^```", RUNBOOK))
 TIMER = "/etc/systemd/system/patch.timer"
+AT_ONCE = "/run/systemd/system/patch.timer.d/at-once.conf"
 PATCHED, MENDED = "/srv/patched", "/run/mended"
 # It notes which instances were usable meanwhile.
 INSTALL_PATCHES = f"#!/bin/sh\ndiscoctl list web -o json >> {PATCHED}\n"
@@ -57,16 +56,19 @@ class Rollout:
         self.waiting = set(servers)
 
     def begin(self):
-        """Let all timers elapse in the same second."""
+        """Let all timers elapse together, and only in this boot."""
         self.wait_for_answers(self.servers)
         self._answers.clear()
-        due = int(time.time()) + LEAD_SECONDS
-        calendar = time.strftime("OnCalendar=%F %T UTC", time.gmtime(due))
-        for host in self.servers.values():
-            host.write(TIMER, re.sub("OnCalendar=.*", calendar, PATCH_UNITS[TIMER]))
-            host.check("systemctl", "enable", "--now", "patch.timer")
-        for host in self.servers.values():
-            until(lambda host=host: is_waiting(host), "its timer", LEAD_SECONDS + SLACK)
+        hosts = self.servers.values()
+        for host in hosts:
+            host.write(TIMER, re.sub("OnCalendar=.*", "OnCalendar=2001-01-01", PATCH_UNITS[TIMER]))
+            host.path(AT_ONCE).parent.mkdir()
+            host.write(AT_ONCE, "[Timer]\nOnActiveSec=1ms\n")
+            host.check("systemctl", "enable", "patch.timer")
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda it: it.check("systemctl", "start", "patch.timer"), hosts))
+        for host in hosts:
+            until(lambda host=host: is_waiting(host), "its timer")
 
     def hosts_off(self):
         return {name for name in self.waiting if self.servers[name].is_off()}
