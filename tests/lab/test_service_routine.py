@@ -341,7 +341,7 @@ def turn_back_from_a_new_key(fleet):
     keygen, install_it, use, _ = ROTATE.splitlines()
     shell.make_key(keygen)
     shell.do(f"{install_it}\n{use}\n{WAY_BACK}")
-    only_old = {name: [shell.words["PREVIOUS"]] for name in fleet.hosts}
+    only_old = {name: [shell.words["OLD"]] for name in fleet.hosts}
     until(lambda: shell.installed() == only_old, "the new key to go")
     fleet.is_well()
 
