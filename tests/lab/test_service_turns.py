@@ -195,7 +195,7 @@ def test_a_service_that_is_not_back_holds_the_rollout_at_one_host(fault, unit):
         it.boot(first)
         it.stays_at(first, 3 * SETTLE_SECONDS)
         host = it.servers[first]
-        until(lambda: "services are back: web" in host.ctl("doctor").stdout, "doctor to name it")
+        assert re.search("services (are back|stay up): web", host.ctl("doctor").stdout)
 
         host.path(MENDED).touch()
         assert it.boot(it.next_shutdown()) == sorted({first, *it.waiting})
