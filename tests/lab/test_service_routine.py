@@ -40,6 +40,7 @@ RUNBOOKS = MANUAL / "runbooks.md"
 REBOOT, IS_BACK = blocks(RUNBOOKS, "Patch and reboot a host")
 LAST_DRAIN, REMOVE, FORGET, RETURN = blocks(RUNBOOKS, "Retire a host")
 SET_ASIDE, START_ANEW = blocks(RUNBOOKS, "Move a host to another cluster")
+UNDRAIN = "discoctl drain --undo"  # the way back of both has it
 UPGRADE, IS_UPGRADED, DOWNGRADE = blocks(MANUAL / "compatibility.md", "Upgrade")
 DOORS = block(MANUAL / "operating.md", "Add HTTP and DNS")
 TLS = block(MANUAL / "integrations.md", "Over HTTPS, from other hosts")
@@ -369,6 +370,7 @@ def move_away_and_back(fleet, name):
 
     host.do(f"{SET_ASIDE}mv /srv/former/* {STATE}; mv /srv/cluster.key {KEY}")
     reboots(host, START_ANEW)
+    host.do(UNDRAIN)
     fleet.hosts[name] = host
     fleet.take_back(name)
     fleet.prometheus.scrape(NUMBERS)
@@ -377,7 +379,7 @@ def move_away_and_back(fleet, name):
 
 def bring_back(fleet, name, host):
     reboots(host, RETURN)
-    host.do(f"systemctl enable --now {SERVICES}")
+    host.do(f"systemctl enable --now {SERVICES}; {UNDRAIN}")
     fleet.hosts[name] = host
     fleet.take_back(name)
     fleet.prometheus.scrape(NUMBERS)
