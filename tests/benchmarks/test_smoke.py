@@ -224,7 +224,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     ),
 }
 
-# Those whose figures the README and the manual use. A release runs the others with the soak.
+# The quick ones among those with figures in the documents. A release runs the others with the soak.
 IN_CI = {"memory", "peers", "propagation", "scale"}
 
 
@@ -240,7 +240,7 @@ def test_a_benchmark_prints_its_figures(name: str, capsys: pytest.CaptureFixture
     assert all(line.endswith(("met", "MISSED", " -")) for line in printed[3:])
 
 
-@pytest.mark.parametrize("case", web_host.CASES)
+@pytest.mark.parametrize("case", [it if it == "steady" else in_soak(it) for it in web_host.CASES])
 def test_the_benchmark_of_a_web_host(case: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Each case verifies its own lists. No goal may name a figure that is not measured."""
     web_host.compare(case, web_host.Size(metas=20, hosts=3, seconds=0.2), [TODAY])
@@ -325,7 +325,7 @@ def test_the_benchmark_of_idle_topics(capsys: pytest.CaptureFixture[str]) -> Non
         assert figure in printed
 
 
-@pytest.mark.doors
+@pytest.mark.soak
 @pytest.mark.usefixtures("node_environment")
 def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
     """It needs a real server, and finds all lists right."""
@@ -351,7 +351,7 @@ def test_the_benchmark_of_the_weight_of_doors(capsys: pytest.CaptureFixture[str]
         assert figure in printed
 
 
-@pytest.mark.doors
+@pytest.mark.soak
 def test_the_benchmark_beside_consul(capsys: pytest.CaptureFixture[str]) -> None:
     """Each row is measured, or names the program that it lacks. `growth` runs with it."""
     consul.main(consul.Load(sizes=(3,), samples=2, rounds=1, seconds=1, others=(20, 40)))
