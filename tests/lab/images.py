@@ -41,7 +41,7 @@ def base_archive(directory):
         run([*download, "--only-binary=:all:", "-d", wheels, "-r", pins])
     with tarfile.open(made, "a") as tar:
         tar.add(wheels, "wheels")
-        tar.add(sys.base_prefix, "opt/python", filter=_without_bytecode)
+        tar.add(Path(sys.base_prefix).resolve(), "opt/python", filter=_without_bytecode)
         link = tarfile.TarInfo("usr/local/bin/python3")
         link.type, link.linkname = tarfile.SYMTYPE, "/opt/python/bin/python3"
         tar.addfile(link)
