@@ -76,7 +76,7 @@ class Host(Beside):
     def add(self, page, heading):
         """Add the settings below a heading to the Compose file."""
         settings = re.search(rf"(?s)## {heading}\n.*?```yaml\n(.*?)```", page.read_text())[1]
-        self._added.append(self.clone / f"{page.stem}.yaml")
+        self._added.append(self.clone / f"added-{len(self._added)}.yaml")
         self._added[-1].write_text(settings)
 
     def watch(self, socket=None):
