@@ -1,10 +1,7 @@
 """Each change of a host's release or kind of installation causes no event."""
 
 import contextlib
-import re
 import shutil
-import subprocess
-import sys
 
 import pytest
 
@@ -27,7 +24,7 @@ from tests.lab.packages import (
 )
 from tests.lab.upgrading import BOTH, KEY, UNITS, busy, pids
 from tests.manual.documents import MANUAL
-from tests.package.building import SYSTEM_PYTHON, build, environment_with_index
+from tests.package.building import build
 from tests.releases.known import PREVIOUS, checkout
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
@@ -46,7 +43,7 @@ def packages(tmp_path_factory):
 
 
 def test_with_apt_and_needrestart(packages, tmp_path):
-    """The last two steps replace and delete the interpreter of a running `discoctl run`."""
+    """Each step replaces the interpreter of a running `discoctl run`."""
     build(checkout(PREVIOUS, tmp_path)).parent.move(packages / "previous")
     rollback = block(COMPATIBILITY, "Upgrade", 2).replace("VERSION", PREVIOUS.version)
     with netlab.NetLab(2) as lab, packaged_host(packages, lab) as host:
@@ -99,19 +96,12 @@ def test_with_dnf(packages):
 
 @contextlib.contextmanager
 def previous_release_by_pip(lab, directory):
-    """Boot a host on which pip has installed the previous release, for the system's Python."""
+    """Boot a host on which pip has installed the previous release."""
     source = checkout(PREVIOUS, directory)
     with bare_host(directory, lab.command(1, [])) as host:
-        download = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON, "download", "-q"]
-        for pins in source.glob("systemd/package/*requirements.txt"):
-            argv = [*download, "--only-binary=:all:", "-d", directory / "wheels", "-r", pins]
-            subprocess.run(argv, check=True, env=environment_with_index())
-        host.do(f"{AS_A_SERVER}ln -sf {SYSTEM_PYTHON} /usr/local/bin/python3")
+        host.do(AS_A_SERVER)
         host.do(block(source / "README.md", "On your hosts", 2), f"{CLONES}/{PREVIOUS}")
         host.do("/opt/discoagent/bin/pip install -q h2")  # the extra `xds`
-        assert host.do("realpath /opt/discoagent/bin/python") == host.do(
-            f"realpath {SYSTEM_PYTHON}"
-        )
         yield host
 
 
@@ -149,16 +139,12 @@ def test_from_pip_to_the_package(packages, tmp_path):
         assert all("path=/opt/" in host.property("ExecStart", unit) for unit in BOTH)
 
 
-def test_from_pip_to_pip_with_another_python(tmp_path):
+def test_from_pip_to_pip(tmp_path):
     upgrade = block(COMPATIBILITY, "Upgrade with pip").replace("[http,", "[http,xds,")
-    (replace,) = re.findall(
-        r"`(mv /opt/discoagent .*?)`", COMPATIBILITY.read_text(encoding="utf-8")
-    )
-    commands = f"{STRICT_UMASK}{replace}\n{upgrade}"
     with (
         netlab.NetLab(2) as lab,
         previous_release_by_pip(lab, tmp_path) as host,
         busy(host, lab) as site,
     ):
-        site.changes_to(__version__, commands, f"{CLONES}/today")
+        site.changes_to(__version__, STRICT_UMASK + upgrade, f"{CLONES}/today")
         site.restart_application()

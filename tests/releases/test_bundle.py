@@ -96,10 +96,9 @@ def test_no_secret_is_in_the_bundle(request, release):
             (services / name).write_text(text)
         (services / "web.toml").write_text(SERVICES.format(door=door, closed=closed))
         host = site.host("a")
-        # Always today's door: it must also report to an agent that takes no summaries.
-        argv = [*TODAY.command("discoagent-http"), "--config", str(config), "--socket", host.socket]
+        argv = [*code.command("discoagent-http"), "--config", str(config), "--socket", host.socket]
         host.start(code)
-        site.enter_context(Running(argv, TODAY.environment)).line("^ready ")
+        site.enter_context(Running(argv, code.environment)).line("^ready ")
         send_invalid_check(door)
         wait_until(lambda: "refused PUT" in str(host.ask("examine")))
         wait_until(lambda: has_all_failures(host))
@@ -116,8 +115,7 @@ def test_no_secret_is_in_the_bundle(request, release):
     encoded += [base64.b64encode(it).decode() for it in (node_key, b"user:s3cret-password")]
     assert [it for it in encoded if it in "".join(parts.values())] == []
     assert json.loads(parts["settings.json"])["join"][:3] == [closed, "exec=true", "exec=true"]
-    if release is None:
-        assert "exec=sh: it failed (exit code 3): (hidden)" in parts["doctor.json"]
-        assert [name for name in INVALID if name not in parts["doctor.json"]] == []
-        assert "would not start again: (hidden)" in parts["doctor.json"]
-        assert "refused a request with 400: (hidden)" in parts["doctor.json"]
+    assert "exec=sh: it failed (exit code 3): (hidden)" in parts["doctor.json"]
+    assert [name for name in INVALID if name not in parts["doctor.json"]] == []
+    assert "would not start again: (hidden)" in parts["doctor.json"]
+    assert "refused a request with 400: (hidden)" in parts["doctor.json"]

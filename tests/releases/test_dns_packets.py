@@ -31,8 +31,6 @@ def without_serial(answer):
 def test_generated_and_mutated_packets(code_of, count):
     luck, codes = random.Random(count), Counter()
     with Site() as site:
-        # Without the name, the previous release answers for any datacenter.
-        (site.directory / "agent.toml").write_text('cluster = "test"\ndatacenter = "dc1"\n')
         host = site.host("a").start(TODAY)
         # A single instance, because the order of several is random.
         host.ask("register", service="web", port=80, tags=["v2"], lifetime=["static"])

@@ -5,7 +5,6 @@ from signal import SIGKILL, SIGTERM
 import pytest
 
 from discoagent.client import Disco
-from discoagent.core.traffic import RULES_MAX
 from tests.agent.harness import Raw
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
@@ -51,17 +50,3 @@ def test_rules_hold_in_a_mixed_cluster_and_over_a_rollback(code_of, end):
         all_show(dict.fromkeys("abc", ("passing", 5)))
         assert {it.weights["warning"] for it in disco.list("api")} == {OWN["warning"]}
         assert old.dropped() == {}
-
-
-def test_the_previous_release_takes_more_pauses_than_its_limit(code_of):
-    with Site() as site:
-        a, old = site.cluster(TODAY, code_of(PREVIOUS))
-        old.ask("register", service="api", port=80, lifetime=["static"], weights=OWN)
-        wait_until(lambda: shown(a))
-        disco = site.enter_context(Disco(a.socket, timeout=DEADLINE))
-        for number in range(RULES_MAX):
-            disco.pause_traffic(f"gone{number}", node="a", in_advance=True)
-
-        assert disco.pause_traffic("api", force=True)["applied"] == ["b"]
-
-        assert shown(old) == {"b": ("maint", 5)}

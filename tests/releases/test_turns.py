@@ -30,14 +30,12 @@ def test_the_previous_release_counts_relays_and_survives_a_rollback(code_of):
         wait_until(lambda: "a" in c.ask("status")["turns"])
         a.start(previous).wait_caught_up()
         assert state(a) == "maint"
-        previous.discoctl(a, "maint", "off", "--node-only")
         with Disco(c.socket, timeout=DEADLINE) as disco:
             with pytest.raises(TimeoutExpired, match=r"a has a turn \(kernel\)"):
                 disco.wait_turn(timeout=2)
 
-            previous.discoctl(old, "traffic", "resume", "discoagent-turn", "--node", "a")
+            previous.discoctl(a, "maint", "off")
 
             assert disco.wait_turn(timeout=DEADLINE) == []
-        assert state(old) == "passing"
+        wait_until(lambda: state(old) == "passing")
         assert [it.dropped() for it in (a, old, c)] == [{}] * 3
-        assert "discoagent_traffic_rules" in TODAY.discoctl(old, "metrics")

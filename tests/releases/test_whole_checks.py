@@ -12,7 +12,7 @@ from tests.doors.containers.mock_engine import MockEngine
 from tests.doors.containers.test_door import WEB, server
 from tests.doors.door import ask
 from tests.processes import Running, isolated
-from tests.releases.known import PREVIOUS
+from tests.releases.known import PREVIOUS, RELEASES
 from tests.releases.running import TODAY, Site
 from tests.waiting import wait_until
 
@@ -141,17 +141,18 @@ def test_the_previous_container_door_keeps_a_query(code_of):
 
 @pytest.mark.parametrize("changed", ["path", "weight"])
 def test_a_watch_on_the_upgraded_host_gets_what_is_published_otherwise(code_of, changed):
-    previous = code_of(PREVIOUS)
+    """A state of 0.20.0 has whole paths, and the instances' own `warning` weights."""
+    writer = code_of(next(it for it in RELEASES if it.version == "0.20.0"))
     with Site() as site, server(200) as (port, _):
-        (host,) = site.cluster(previous)
+        (host,) = site.cluster(writer)
         path = "/ping/0123456789abcdef" if changed == "path" else "/health"
         check = Check.http(f"http://127.0.0.1:{port}{path}", "100ms").packed()
         host.ask("register", service="db", lifetime=["static"], checks=[check])
         host.ask("register", service="plain", lifetime=["static"])
         wait_until(lambda: listed(host))
         if changed == "weight":
-            previous.discoctl(host, "traffic", "weight", "db", "19")
-        application = host.application(previous)
+            writer.discoctl(host, "traffic", "weight", "db", "19")
+        application = host.application(code_of(PREVIOUS))
         application("watch")
 
         host.stop()
