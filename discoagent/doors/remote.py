@@ -20,10 +20,10 @@ from discoagent.client.session import Call
 from discoagent.core.limits import NEAREST
 from discoagent.doors.follower import Follower
 from discoagent.doors.standby import Standby
-from discoagent.doors.turns import in_turns
 from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.model.datacenter import Datacenter
 from discoagent.model.instance import Instance, Member
+from discoagent.system.slices import in_slices
 
 NEW_VIEWS_MAX = 128  # that the calls for new names hold at a time
 QUEUED_SECONDS = 3.0  # for which such a call waits for its turn
@@ -134,12 +134,12 @@ class RemoteClient(AsyncDisco):
     async def list_any_case(self, names: Sequence[str], dc: str | None) -> list[Instance]:
         """Return instances in any state; without `dc` the usable ones of a failover."""
         call = calls.instances(names, all=dc is not None, dc=dc, failover=dc is None)
-        return await self.list_in_turns(_any_case(call))
+        return await self.list_in_slices(_any_case(call))
 
-    async def list_in_turns(self, call: Call[list[Instance]]) -> list[Instance]:
+    async def list_in_slices(self, call: Call[list[Instance]]) -> list[Instance]:
         """Make a call for instances. Other tasks run while these are unpacked."""
         found = await self._pool.ask(long_lists.lazily(call))
-        return [it async for it in in_turns(found)]
+        return [it async for it in in_slices(found)]
 
     def watch_any_case(self, names: Sequence[str], dc: str) -> AsyncWatch:
         """Watch some services, or all."""

@@ -12,7 +12,7 @@ relays       one listener for each topic, whose messages go to all sockets
 pace         the slice of messages that all topics share in one pass of the event loop
 metas        tracks the metas of a channel
 removals     removes metas in batches
-turns        the order in which the requests of a crowd are worked on
+admission    the order in which the requests of a crowd are worked on
 logouts      closes the sockets of an id; `disconnect` publishes the signal for that
 hub          what all sockets of a server share
 outbox       the frames that one socket has not sent yet

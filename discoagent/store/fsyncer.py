@@ -30,7 +30,7 @@ class _Request:
     lineage: Sequence[int] = ()
 
 
-class Ffsyncer:
+class Fsyncer:
     """Call its methods in the event loop, except for `close`."""
 
     def __init__(

@@ -12,7 +12,7 @@ import pytest
 
 from discoagent.adapters.phoenix import PresenceApp
 from discoagent.phoenix import session
-from discoagent.phoenix.turns import TURNS_MAX
+from discoagent.phoenix.admission import ADMITTED_MAX
 from tests.adapters.presence_app import agent, app, authorize, disco  # noqa: F401
 from tests.loop_time import VirtualLoop
 from tests.phoenix.sockets import OK, connected, error
@@ -152,7 +152,7 @@ def test_a_slow_authorize_whose_tab_waits_gets_its_turn_beside_topics_that_hang(
 
     async def story():
         async with connected(PresenceApp(slow)) as client:
-            for number in range(2 * TURNS_MAX):
+            for number in range(2 * ADMITTED_MAX):
                 await client.send(f"hangs:{number}", "phx_join")
             join = await client.send("slow", "phx_join")
             await asyncio.sleep(10)

@@ -1,4 +1,4 @@
-"""What a door does in turns, or from an index, equals the plain computation."""
+"""What a door does in slices, or from an index, equals the plain computation."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ import pytest
 
 from discoagent.client.lookups import LookupBatch
 from discoagent.client.prometheus import targets
-from discoagent.doors import instances, turns
+from discoagent.doors import instances
 from discoagent.doors.http import answers
 from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.doors.http.targets import TargetDiscovery
@@ -18,6 +18,7 @@ from discoagent.doors.xds.catalog import NO_SERVICE, Catalog
 from discoagent.doors.xds.retention import Retention
 from discoagent.doors.xds.session import Session
 from discoagent.model.instance import Instance
+from discoagent.system import slices
 from tests.doors.http.test_whole_lists import CHANGES, NODES, Door, change_an_instance, remove_some
 from tests.doors.xds.ads import Response
 
@@ -29,7 +30,7 @@ VALUES = ([], {}, [{"a": [1, {}], "b": "é,\n"}, [], 1], {"a": [{"b": None}] * 2
 
 @pytest.fixture(autouse=True)
 def short_turns(monkeypatch):
-    monkeypatch.setattr(turns, "TURN_SECONDS", -1)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", -1)
 
 
 def plain(door):
@@ -39,7 +40,7 @@ def plain(door):
 
 
 async def amid_changes(door, chance, work, changes=CHANGES):
-    """Start some work, and change the catalog between its turns."""
+    """Start some work, and change the catalog between its slices."""
     task = asyncio.ensure_future(work)
     for _ in range(chance.randint(1, 3)):
         await asyncio.sleep(0)
@@ -106,7 +107,7 @@ async def test_the_index_of_own_ids():
 
 
 def test_the_endpoints_of_xds():
-    """A response is gathered over several turns, between which services change."""
+    """A response is gathered over several slices, between which services change."""
     chance, door, known = random.Random(1), Door(), {}
     door.follower.status |= {"ready": False}
     retention = Retention(door.follower)

@@ -8,7 +8,7 @@ import pytest
 
 from discoagent.endpoints import Endpoint
 from discoagent.system import resolver
-from discoagent.system.lookups import Lookup
+from discoagent.system.name_service import Lookup
 from discoagent.system.resolver import addresses, resolve
 from tests.waiting import DEADLINE, wait_until
 

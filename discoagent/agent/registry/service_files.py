@@ -26,6 +26,7 @@ from discoagent.errors import Conflict, DiscoError
 from discoagent.model.instance import Json, Lifetime, file_owner, is_of_a_file, unpack_owner
 from discoagent.system import accounts
 from discoagent.system.late_reads import StalledReadError
+from discoagent.system.slices import run_in_slices
 from discoagent.system.toml_files import clipped
 
 RETRY_SECONDS = 1.0  # between two looks for the users that have had no answer
@@ -133,18 +134,13 @@ class ServiceFiles:
             pass
         return reading.outcome
 
-    async def apply_in_turns(self, *, dry_run: bool, actor: bytes) -> ReloadOutcome:
+    async def apply_in_slices(self, *, dry_run: bool, actor: bytes) -> ReloadOutcome:
         """Do the same, while the agent answers requests and sends heartbeats."""
-        loop = asyncio.get_running_loop()
         if not dry_run:
             self.close()
         reading = await asyncio.to_thread(self._read, None)
         self._compare_checks(reading.checks, reading.outcome, actor, dry_run=dry_run)
-        until = loop.time() + TURN
-        for _ in self._compare(reading, reading.wanted, actor, dry_run=dry_run):
-            if loop.time() >= until:
-                await asyncio.sleep(0)
-                until = loop.time() + TURN
+        await run_in_slices(self._compare(reading, reading.wanted, actor, dry_run=dry_run), TURN)
         return reading.outcome
 
     def close(self) -> None:

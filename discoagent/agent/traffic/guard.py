@@ -12,6 +12,7 @@ from discoagent.core.effects import SeenBy
 from discoagent.core.entry import Cause, CauseWord
 from discoagent.core.guard import Attempt, Demand, Done
 from discoagent.core.traffic import RuleMap
+from discoagent.system.slices import TimeSlice
 
 STAGGER_SECONDS_MIN = 0.02
 
@@ -20,8 +21,7 @@ class Guard:
     """Makes a change that takes instances out, if enough others remain."""
 
     def __init__(self, context: Context, rules: RuleMap, node: NodeChanges) -> None:
-        self._driver, self._loop = context.driver, context.loop
-        self._rules, self._node = rules, node
+        self._driver, self._rules, self._node = context.driver, rules, node
         self._lock = asyncio.Lock()
         self._attempt: Attempt | None = None
         self._driver.on(SeenBy, self._on_answer)
@@ -52,13 +52,12 @@ class Guard:
         change: Callable[[], object],
         prepare: Callable[[], Awaitable[object]] | None,
     ) -> Done:
-        yields_at = self._loop.time() + TURN
+        time_slice = TimeSlice(TURN)
         while True:
             match attempt.advance(self._driver.now()):
                 case guard.Wait(seconds):
-                    if seconds or self._loop.time() >= yields_at:
-                        await asyncio.sleep(seconds)
-                        yields_at = self._loop.time() + TURN
+                    if seconds or time_slice.is_over():
+                        await time_slice.pause(seconds)
                 case guard.Stagger(seconds):
                     if prepare is not None:
                         await prepare()

@@ -3,7 +3,7 @@
 const GROUPS_MAX = 2000;
 const GROUP_MS = 2000; // the longest pause within a group
 const LOOK_BACK = 8; // groups that an event may join
-const TOLD_MS = 5000; // a turn so near to the events of its node needs no line of its own
+const TOLD_MS = 5000; // a transition so near to the events of its node needs no line of its own
 const LINES_MAX = 150;
 const NODE_TEXT = {
   "node-down": "is down",
@@ -86,7 +86,7 @@ function summary({events, names}) {
   };
 }
 
-const describeTurn = ({t, node, before, after, reason}) => ({
+const describeTransition = ({t, node, before, after, reason}) => ({
   key: `${node} ${t} ${after}`,
   t,
   tone: after === "down" ? "bad" : "",
@@ -100,19 +100,24 @@ const describeTurn = ({t, node, before, after, reason}) => ({
 function feedLines(view, words, {isUnfolded}) {
   const {groups} = view.feed;
   const ofNodes = groups.filter(it => isOfNode(it.events[0]));
-  const isTold = turn =>
+  const isTold = transition =>
     ofNodes.some(
-      it => subjectOf(it.events[0]).node === turn.node && Math.abs(it.t - turn.t) < TOLD_MS,
+      it =>
+        subjectOf(it.events[0]).node === transition.node && Math.abs(it.t - transition.t) < TOLD_MS,
     );
-  const turns = view.turns.filter(
+  const transitions = view.transitions.filter(
     it => it.before && nodeFits({node: it.node, state: it.after}, words) && !isTold(it),
   );
   const fitting = groups.filter(it => it.events.some(event => eventFits(event, words)));
-  const entries = [...turns, ...fitting].reverse().sort((a, b) => b.t - a.t);
+  const entries = [...transitions, ...fitting].reverse().sort((a, b) => b.t - a.t);
   return (isUnfolded ? entries : folded(entries))
     .slice(0, LINES_MAX)
     .map(it =>
-      it.entries ? describeFold(it.entries) : it.events ? describeGroup(it) : describeTurn(it),
+      it.entries
+        ? describeFold(it.entries)
+        : it.events
+          ? describeGroup(it)
+          : describeTransition(it),
     );
 }
 

@@ -1,11 +1,11 @@
 /* The cluster at one moment, and the events that led to it. Pure.
 
    An event is one of `watch` or `history`, with `t`: the time at which it was seen.
-   A turn is a change of a node's state: {t, node, before, after, reason}. */
+   A transition is a change of a node's state: {t, node, before, after, reason}. */
 
 const LOG_MAX = 10_000; // events
-const TURNS_MAX = 1000;
-const SAME_TURN_MS = 2000; // the time of a turn varies between the agent's answers
+const TRANSITIONS_MAX = 1000;
+const SAME_TRANSITION_MS = 2000; // the time of a transition varies between the agent's answers
 // After its start, an agent needs up to this time to meet its peers, and to see what it has missed.
 const MEETING_MS = 30_000;
 
@@ -96,7 +96,7 @@ class View {
   services = new Map(); // name -> Service
   nodes = new Map(); // name -> member; in the past its state may be "unknown"
   log = []; // events, oldest first
-  turns = []; // oldest first
+  transitions = []; // oldest first
   turned = new Map(); // name of an instance -> the time at which it got its state
   feed = new Feed();
   datacenters = null; // the own first; empty in a cluster without gateways; null: not known
@@ -146,8 +146,8 @@ class View {
     return OVERLAYS.has(member?.state) ? member.state : it.state;
   }
 
-  lastTurn(node, state) {
-    return this.turns.findLast(it => it.node === node && it.after === state);
+  lastTransition(node, state) {
+    return this.transitions.findLast(it => it.node === node && it.after === state);
   }
 }
 
@@ -194,7 +194,7 @@ class Present extends View {
       it => it.state === "down" && it.instances !== before.get(it.node)?.instances,
     );
     if (changed.length || hasKeptChanged || before.size !== members.length) this.clearVerdicts();
-    const turns = changed
+    const transitions = changed
       .filter(it => before.has(it.node))
       .map(({node, state}) => ({
         t: at,
@@ -203,20 +203,21 @@ class Present extends View {
         after: state,
         reason: "",
       }));
-    this.turns = [...this.turns, ...turns].slice(-TURNS_MAX);
-    return turns.map(it => it.node);
+    this.transitions = [...this.transitions, ...transitions].slice(-TRANSITIONS_MAX);
+    return transitions.map(it => it.node);
   }
 
-  /** Take the agent's record of a node's turns, which begins with its start, over the page's. */
+  /** Prefer the agent's record of a node's transitions, which begins with its start. */
   takeEvidence(node, why) {
     this.evidence.set(node, why);
-    const turns = why.changes.map(it => ({...it, t: Date.parse(it.at), node}));
-    if (!turns.length) return;
+    const transitions = why.changes.map(it => ({...it, t: Date.parse(it.at), node}));
+    if (!transitions.length) return;
     const isSame = (a, b) =>
-      a.before === b.before && a.after === b.after && Math.abs(a.t - b.t) < SAME_TURN_MS;
-    const isEarlier = it => it.t < turns[0].t && !turns.some(turn => isSame(turn, it));
-    const others = this.turns.filter(it => it.node !== node || isEarlier(it));
-    this.turns = [...others, ...turns].sort((a, b) => a.t - b.t);
+      a.before === b.before && a.after === b.after && Math.abs(a.t - b.t) < SAME_TRANSITION_MS;
+    const isEarlier = it =>
+      it.t < transitions[0].t && !transitions.some(transition => isSame(transition, it));
+    const others = this.transitions.filter(it => it.node !== node || isEarlier(it));
+    this.transitions = [...others, ...transitions].sort((a, b) => a.t - b.t);
     for (const service of this.services.values()) {
       if (service.verdict?.hasRemarks) service.verdict = null;
     }
@@ -291,7 +292,7 @@ class Present extends View {
     }
 
     for (const event of this.log.slice(0, count)) past.record(event);
-    past.turns = this.turns.filter(it => it.t <= at);
+    past.transitions = this.transitions.filter(it => it.t <= at);
     past.rules = this.rules.filter(it => Date.parse(it.at) <= at);
     past.rulesError = this.rulesError;
     past.datacenters = this.datacenters?.length ? null : this.datacenters; // they have no record
@@ -305,10 +306,10 @@ class Present extends View {
 
   /** The state of a node at a past time: "unknown" if it is not on record, null for no member. */
   nodeStateAt(node, at) {
-    const turns = this.turns.filter(it => it.node === node);
-    const last = turns.findLast(it => it.t <= at);
+    const transitions = this.transitions.filter(it => it.node === node);
+    const last = transitions.findLast(it => it.t <= at);
     if (last) return last.after === "forgotten" ? null : last.after;
-    const [next] = turns;
+    const [next] = transitions;
     if (at >= this.startedAt) return next ? next.before : this.nodes.get(node)?.state;
     return next?.before === null && next.t > this.startedAt + MEETING_MS ? null : "unknown";
   }

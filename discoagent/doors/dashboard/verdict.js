@@ -93,7 +93,7 @@ function remarkOn(view, {it, state, event}) {
   }[node];
   return {
     ...remark,
-    since: view.lastTurn(it.node, node)?.t ?? null,
+    since: view.lastTransition(it.node, node)?.t ?? null,
     why,
     isOfNode: node !== "down",
   };
@@ -119,7 +119,7 @@ function explainLoss(view, event) {
   const {node} = event.before;
   if (event.cause === "unknown") return {why: "the cause is unknown"};
   if (event.cause !== "node-down") return {why: phrase(event)};
-  if (view.lastTurn(node, "alive")?.t > event.t) return {why: `${node} came back without it`};
+  if (view.lastTransition(node, "alive")?.t > event.t) return {why: `${node} came back without it`};
   const isDown = view.nodes.get(node)?.state === "down";
   return {why: `${node} ${isDown ? "is" : "went"} down`, isOfNode: true};
 }
@@ -194,7 +194,7 @@ function nodeModeText(name, mode, at) {
 
 function nodeStateText(view, node, state, at) {
   if (state === "unknown") return "state not on record";
-  const turn = view.lastTurn(node, state);
-  if (!turn) return state;
-  return `${state} for ${span(at - turn.t)}${turn.reason ? `: ${turn.reason}` : ""}`;
+  const last = view.lastTransition(node, state);
+  if (!last) return state;
+  return `${state} for ${span(at - last.t)}${last.reason ? `: ${last.reason}` : ""}`;
 }

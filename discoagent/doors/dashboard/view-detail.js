@@ -325,7 +325,7 @@ function nodeDetail(at, node) {
     ]),
     rules,
     why?.evidence && part("evidence", "Evidence", evidenceFacts(why.evidence)),
-    turnList(view.turns.filter(it => it.node === node)),
+    transitionList(view.transitions.filter(it => it.node === node)),
     instanceRows(cells, "service", at),
   ];
 }
@@ -350,9 +350,9 @@ function evidenceFacts(it) {
   ]);
 }
 
-function turnList(turns) {
-  if (turns.length < 2 && !turns[0]?.reason) return null;
-  const lines = turns
+function transitionList(transitions) {
+  if (transitions.length < 2 && !transitions[0]?.reason) return null;
+  const lines = transitions
     .slice(-STORY_MAX)
     .map(({t, before, after, reason}) =>
       el(
@@ -367,5 +367,5 @@ function turnList(turns) {
         ),
       ),
     );
-  return part("turns", "States", el("ul", {class: "story"}, ...lines.reverse()));
+  return part("transitions", "States", el("ul", {class: "story"}, ...lines.reverse()));
 }

@@ -13,8 +13,8 @@ from discoagent.client import prometheus
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query
 from discoagent.doors.http.metrics import DatacenterSource
-from discoagent.doors.turns import in_turns
 from discoagent.errors import AgentUnavailable
+from discoagent.system.slices import in_slices
 
 
 class ClusterMetrics:
@@ -37,9 +37,9 @@ class ClusterMetrics:
         if not follower.status["ready"]:
             raise AgentUnavailable("the agent is not ready; it may not know all services yet")
         datacenters = await self._datacenters.fetch()
-        services = [it async for it in in_turns(follower.services())]
+        services = [it async for it in in_slices(follower.services())]
         families = [*prometheus.of_cluster(services, follower.members, expected)]
         if datacenters:
             families += prometheus.of_datacenters(datacenters)
-        text = "".join([it async for it in in_turns(prometheus.exposition_lines(families))])
+        text = "".join([it async for it in in_slices(prometheus.exposition_lines(families))])
         return web.Response(body=text.encode(), headers={"Content-Type": prometheus.TEXT_TYPE})

@@ -15,9 +15,9 @@ from discoagent.client import prometheus
 from discoagent.client.lookups import unsorted_lookups_call
 from discoagent.client.prometheus import Family, Sample
 from discoagent.doors.follower import Follower
-from discoagent.doors.turns import in_turns
 from discoagent.errors import DiscoError
 from discoagent.model.datacenter import Datacenter
+from discoagent.system.slices import in_slices
 
 BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 DOOR = {"door": "http"}
@@ -74,12 +74,12 @@ class Metrics:
             with suppress(DiscoError):
                 families += await self._lookups()
         lines = prometheus.exposition_lines([*families, *self._families()])
-        text = "".join([it async for it in in_turns(lines)]) + self._histogram()
+        text = "".join([it async for it in in_slices(lines)]) + self._histogram()
         return web.Response(body=text.encode(), headers={"Content-Type": prometheus.TEXT_TYPE})
 
     async def _lookups(self) -> list[Family]:
         metrics = prometheus.LookupMetrics()
-        async for row in in_turns(await self._follower.ask(unsorted_lookups_call())):
+        async for row in in_slices(await self._follower.ask(unsorted_lookups_call())):
             metrics.add(row)
         return metrics.families()
 

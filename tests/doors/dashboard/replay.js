@@ -42,7 +42,7 @@ function replay() {
         .filter(it => ruleFits(it, words))
         .map(it => ({...it, command: endCommand(it), selected: selectedBy(it)})),
       caveat: rulesCaveat(view),
-      turns: view.turns.map(it => `${it.node} ${it.after}`),
+      transitions: view.transitions.map(it => `${it.node} ${it.after}`),
       opens: bestMatch(services, nodes, words),
       groups: view.feed.groups.map(it => ({...describeGroup(it), events: it.events})),
       lines: feedLines(view, words, {isUnfolded: true}),

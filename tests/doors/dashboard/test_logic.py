@@ -306,7 +306,7 @@ def test_a_node_explains_a_loss_only_until_it_is_back(lost: LostNode) -> None:
 def test_a_state_whose_time_varies_is_listed_once(lost: LostNode) -> None:
     later = [it | {"at": rfc3339(lost.ago(60) + 1)} for it in lost.changes]
 
-    assert shown(lost.data | {"laterWhy": [["b", {"changes": later}]]})["turns"] == ["b down"]
+    assert shown(lost.data | {"laterWhy": [["b", {"changes": later}]]})["transitions"] == ["b down"]
 
 
 def test_a_kept_instance_is_usable_and_says_why(lost: LostNode) -> None:

@@ -8,10 +8,11 @@ from aiohttp.test_utils import make_mocked_request
 
 from discoagent import Check
 from discoagent.client.prometheus import PREFIX, target
-from discoagent.doors import instances, turns
+from discoagent.doors import instances
 from discoagent.doors.http import targets
 from discoagent.doors.http.targets import TargetDiscovery
 from discoagent.model.instance import Instance
+from discoagent.system import slices
 from tests.doors.http.test_whole_lists import Door
 from tests.waiting import wait_until
 
@@ -62,7 +63,7 @@ async def test_a_named_service_unpacks_no_other(door, monkeypatch):
 
 async def test_whole_lists_are_made_in_turn_and_delay_no_named_service(door, monkeypatch):
     """The lists exceed the follower's cache, so they share no texts."""
-    monkeypatch.setattr(turns, "TURN_SECONDS", -1)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", -1)
     monkeypatch.setattr(instances, "UNPACKED_MAX", 0)
     discovery, encoded, answered = TargetDiscovery(door.follower, door.lists), [], []
     monkeypatch.setattr(targets, "target", lambda *it: encoded.append(it) or target(*it))

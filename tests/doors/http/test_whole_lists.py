@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from discoagent.doors import turns
 from discoagent.doors.follower import Follower
 from discoagent.doors.http import whole_lists
 from discoagent.doors.http.answers import Query
@@ -26,6 +25,7 @@ from discoagent.model.instance import (
     Owner,
     pack_owner,
 )
+from discoagent.system import slices
 from tests.agent.harness import scratch_directory
 from tests.doors.door import Host
 from tests.loop_time import skip
@@ -139,7 +139,7 @@ CHANGES = [*[change_an_instance] * 8, *[change_a_node] * 5, remove_some, rename_
 def test_kept_texts_equal_new_ones_under_random_changes(room, monkeypatch):
     """Changes also come while a list is made, and some requests are cancelled half way."""
     monkeypatch.setattr(whole_lists, "LISTS_BYTES_MAX", room)
-    monkeypatch.setattr(turns, "TURN_SECONDS", -1)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", -1)
     chance, door, seen = random.Random(room), Door(), set()
 
     async def run():
@@ -176,7 +176,7 @@ async def test_a_selection_is_not_answered_with_the_whole_list(asked):
 
 @pytest.mark.quick
 async def test_only_what_has_changed_is_encoded_and_only_once(monkeypatch):
-    monkeypatch.setattr(turns, "TURN_SECONDS", -1)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", -1)
     door, made = Door(), []
     listed = WholeList(door.lists, lambda it: made.append(it.name) or b"1")
     for key in (("web", "1", "a"), ("web", "2", "b"), ("db", "1", "a")):

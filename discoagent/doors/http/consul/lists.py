@@ -12,9 +12,9 @@ from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.source import Source
-from discoagent.doors.turns import in_turns, take_turns
 from discoagent.errors import InvalidRequest
 from discoagent.model.instance import Instance, Json
+from discoagent.system.slices import in_slices, run_in_slices
 
 KEPT_BYTES_MAX = 2 * 1024 * 1024  # of the whole answers of one route
 KEPT_MAX = 1_024  # their number
@@ -54,13 +54,13 @@ def service_of(source: Source, instance: Instance) -> Json:
 
 async def encoded(rows: Iterable[Json], fits: filters.Test | None) -> list[bytes]:
     """Return the JSON of each row that fits."""
-    return [dump(it) async for it in in_turns(rows) if fits is None or fits(it)]
+    return [dump(it) async for it in in_slices(rows) if fits is None or fits(it)]
 
 
 async def by_key(key: str, rows: Iterable[Json], fits: filters.Test | None) -> bytes:
     """Return the rows that fit as a JSON object. Of several with one `key`, the last counts."""
-    last = {it[key]: it async for it in in_turns(rows)}
-    found = in_turns(last.items())
+    last = {it[key]: it async for it in in_slices(rows)}
+    found = in_slices(last.items())
     pairs = [b"%b:%b" % (dump(name), dump(it)) async for name, it in found if not fits or fits(it)]
     return b"{%b}" % b",".join(pairs)
 
@@ -123,13 +123,13 @@ class Listing:
         if near := query.one("near"):
             distance = self._nodes.distance(near)
             instances = sorted(
-                [it async for it in in_turns(instances)], key=lambda it: distance(it.node)
+                [it async for it in in_slices(instances)], key=lambda it: distance(it.node)
             )
             before = sorted(before, key=lambda row: distance(row["Node"]))
         first = await encoded(before, fits)
         if fits is None:
             return await self._texts.array(instances, first)
-        found = in_turns(instances)
+        found = in_slices(instances)
         return array(
             first + [dump(row) async for it in found for row in self._rows(it) if fits(row)]
         )
@@ -137,13 +137,13 @@ class Listing:
     async def _selected(self, name: str, query: Query) -> list[Instance]:
         source, labelled = self._source, labels_filter(query)
         tags, passing = {tag.lower() for tag in query.all("tag")}, query.flag("passing")
-        await take_turns(source.unpacking(source.spellings(name)))
+        await run_in_slices(source.unpacking(source.spellings(name)))
         found = [it for each in source.spellings(name) for it in source.instances(each)]
         if not (passing or tags or labelled):
             return found
         return [
             it
-            async for it in in_turns(found)
+            async for it in in_slices(found)
             if (not passing or checks.passes(it))
             and (not tags or tags <= {tag.lower() for tag in it.tags})
             and (labelled is None or labelled(self._nodes.of(it)))

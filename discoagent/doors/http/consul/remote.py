@@ -22,8 +22,8 @@ from discoagent.doors.http.consul.lists import named
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.remote_changes import RemoteChanges
 from discoagent.doors.remote import Remotes, Snapshot
-from discoagent.doors.turns import in_turns
 from discoagent.model.instance import Instance, Member
+from discoagent.system.slices import in_slices
 
 INDEXES_MAX = 20_000  # of services and other lists; one that is forgotten gets a higher index
 RECHECK_SECONDS = 10.0  # of a blocking query: new labels of a node cause no event
@@ -88,7 +88,7 @@ class _Frozen:
         if service is None:
             return self.index
         if service not in self._contents:  # in turns, because a service may be large
-            shown = [_shown(it) async for it in in_turns(self._snapshot.named(service))]
+            shown = [_shown(it) async for it in in_slices(self._snapshot.named(service))]
             self._contents[service] = hash(tuple(shown))
         return self.service_index(service)
 

@@ -13,8 +13,8 @@ from discoagent.consul.names import shown_name
 from discoagent.doors.http.answers import dump
 from discoagent.doors.http.consul.blocking import Answer
 from discoagent.doors.http.consul.source import Source
-from discoagent.doors.turns import in_turns
 from discoagent.model.instance import Event, Instance
+from discoagent.system.slices import in_slices
 
 
 class ServiceList:
@@ -60,7 +60,7 @@ class ServiceList:
                 self._unread.remove(name)
                 yield from self._source.instances(name)
 
-        async for it in in_turns(taken()):
+        async for it in in_slices(taken()):
             self._count(it, 1)
         self._unread = set()  # an emptied set keeps its memory
 

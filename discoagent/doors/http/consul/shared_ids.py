@@ -10,9 +10,9 @@ from functools import partial
 from operator import itemgetter
 
 from discoagent.doors.http.registrations import ROOT, is_registered_by, owner_of
-from discoagent.doors.turns import in_turns
 from discoagent.model.instance import Instance, is_of_a_file, row_of
 from discoagent.model.rows import OWNER
+from discoagent.system.slices import in_slices
 
 
 class Claim(IntEnum):
@@ -42,7 +42,7 @@ def meant(asker: str | None, instances: Sequence[Instance]) -> Instance | None:
 
 async def meant_last(asker: str | None, instances: Iterable[Instance]) -> list[Instance]:
     """Sort instances so that, of those with one id, the one that a user means is the last."""
-    ranked = [(_rank(asker, it), it) async for it in in_turns(instances)]
+    ranked = [(_rank(asker, it), it) async for it in in_slices(instances)]
     return [it for _, it in sorted(ranked, key=itemgetter(0), reverse=True)]
 
 

@@ -17,7 +17,7 @@ class _Host[C: Hashable]:
     timer: asyncio.TimerHandle | None = None
 
 
-class Turns[C: Hashable]:
+class TimeShares[C: Hashable]:
     """Passes frames on, later if their host has had its share.
 
     A question replaces the last one of its connection, so only the newest waits.

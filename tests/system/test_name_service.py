@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from discoagent.system.lookups import CrowdedError, Lookups, NoThreadError
+from discoagent.system.name_service import CrowdedError, LookupPool, NoThreadError
 from tests.waiting import DEADLINE, wait_until
 
 
@@ -41,7 +41,7 @@ def source():
 
 
 def test_callers_share_a_lookup_only_while_it_runs(source):
-    lookups = Lookups(source, 4)
+    lookups = LookupPool(source, 4)
     first = lookups.share("a")
 
     assert lookups.share("a") is first
@@ -52,7 +52,7 @@ def test_callers_share_a_lookup_only_while_it_runs(source):
 
 
 def test_lookups_beyond_the_limits_are_queued_and_then_refused(source):
-    lookups = Lookups(source, 2, threads=1)
+    lookups = LookupPool(source, 2, threads=1)
     first, queued, refused = map(lookups.share, "abc")
 
     assert source.asked.get(timeout=DEADLINE) == "a"
@@ -69,7 +69,7 @@ def test_lookups_beyond_the_limits_are_queued_and_then_refused(source):
     ("error", "text"), [(OSError(5, "broken"), "broken"), (MemoryError(), "MemoryError()")]
 )
 def test_an_exception_fails_only_its_lookup(source, error, text):
-    lookups = Lookups(source, 1)
+    lookups = LookupPool(source, 1)
 
     assert source.end(lookups.share("a"), error).strerror == text
     assert source.end(lookups.share("a"), 1) == 1
@@ -79,7 +79,7 @@ def test_at_the_limit_of_tasks_a_lookup_needs_a_running_thread(source, monkeypat
     def refuse(_):
         raise RuntimeError("can't start new thread")
 
-    busy, idle = Lookups(source, 4), Lookups(source, 4)
+    busy, idle = LookupPool(source, 4), LookupPool(source, 4)
     first = busy.share("a")
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", refuse)
@@ -91,7 +91,7 @@ def test_at_the_limit_of_tasks_a_lookup_needs_a_running_thread(source, monkeypat
 
 
 def test_an_idle_thread_takes_the_next_lookup(source):
-    lookups = Lookups(source, 4, idle_seconds=10 * DEADLINE)
+    lookups = LookupPool(source, 4, idle_seconds=10 * DEADLINE)
 
     assert [source.end(lookups.share(it), it) for it in "abc"] == ["a", "b", "c"]
     assert (len(source.threads), lookups.has_threads) == (1, True)
@@ -111,7 +111,7 @@ async def test_each_caller_is_notified_once_unless_it_withdraws(source):
     loop, calls, last = asyncio.get_running_loop(), [], asyncio.Event()
     closed = asyncio.new_event_loop()
     closed.close()
-    lookup = Lookups(source, 1).share("a")
+    lookup = LookupPool(source, 1).share("a")
     lookup.notify(closed, lambda: calls.append("closed"))
     lookup.notify(loop, lambda: calls.append("early"))
     lookup.notify(loop, lambda: calls.append("withdrawn"))()

@@ -66,7 +66,7 @@ class Lookup[V]:
             loop.call_soon_threadsafe(call)
 
 
-class Lookups[K: Hashable, V]:
+class LookupPool[K: Hashable, V]:
     """The unfinished lookups of one kind. Thread-safe. It has no cache."""
 
     def __init__(

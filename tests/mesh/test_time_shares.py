@@ -3,23 +3,23 @@
 import asyncio
 import time
 
-from discoagent.mesh import turns
-from discoagent.mesh.turns import Turns
+from discoagent.mesh import time_shares
+from discoagent.mesh.time_shares import TimeShares
 
 
-def turns_with(delivered):
+def shares_with(delivered):
     def deliver(connection, frame):
-        until = time.thread_time() + (3 * turns.BURST if frame == b"costly" else 0)
+        until = time.thread_time() + (3 * time_shares.BURST if frame == b"costly" else 0)
         while time.thread_time() < until:
             pass
         delivered.put_nowait((connection, frame))
 
-    return Turns(deliver)
+    return TimeShares(deliver)
 
 
 async def test_only_the_newest_question_of_a_costly_host_waits():
     delivered = asyncio.Queue()
-    it = turns_with(delivered)
+    it = shares_with(delivered)
 
     for connection, frame in [(1, b"costly"), (1, b"old"), (2, b"second"), (1, b"new")]:
         it.offer(b"busy", connection, frame)
@@ -36,8 +36,8 @@ async def test_only_the_newest_question_of_a_costly_host_waits():
 
 
 async def test_waiting_questions_are_bounded_and_delay_no_other_host(monkeypatch):
-    monkeypatch.setattr(turns, "WAITING_BYTES_MAX", 10)
-    it = turns_with(asyncio.Queue())
+    monkeypatch.setattr(time_shares, "WAITING_BYTES_MAX", 10)
+    it = shares_with(asyncio.Queue())
     it.offer(b"busy", 0, b"costly")
 
     assert [it.offer(b"busy", connection, bytes(6)) for connection in (1, 1, 2)] == [
