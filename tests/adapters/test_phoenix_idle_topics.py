@@ -15,8 +15,9 @@ from discoagent.client._async import multiplexing
 from discoagent.phoenix.relays import Relay
 from discoagent.store.directory import LISTENERS_NAME
 from tests.adapters.presence_app import authorize
+from tests.agent.constants import FEW_TOPICS, ORDINARY, SUBSCRIBED
 from tests.agent.harness import NO_DOORS, Cluster, scratch_directory, start_agent
-from tests.agent.programs import few_topics, hung_lookups
+from tests.agent.programs import hung_lookups
 from tests.doors.door import HttpDoor
 from tests.doors.presence import presence_socket
 from tests.phoenix.sockets import OK, connected, error
@@ -24,14 +25,14 @@ from tests.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.thorough
 
-TOPICS = [f"user:{it}" for it in range(few_topics.SUBSCRIBED + few_topics.ORDINARY)]
+TOPICS = [f"user:{it}" for it in range(SUBSCRIBED + ORDINARY)]
 
 
 @asynccontextmanager
-async def serving(program=None):
+async def serving(constants=None):
     """Yield a cluster, a blocking client, the server's client, and a browser."""
     with Cluster() as cluster:
-        socket = cluster.start("a", **({"program": program.__name__} if program else {})).socket
+        socket = cluster.start("a", constants=constants).socket
         with Disco(socket, timeout=DEADLINE) as disco:
             async with AsyncDisco(socket, timeout=DEADLINE) as own:
                 app = PresenceApp(authorize, disco=own, broadcasts=True)
@@ -59,7 +60,7 @@ async def test_a_topic_without_metas_has_no_task():
 
 
 async def test_beyond_the_quota_a_topic_gets_ordinary_streams_and_then_an_error(caplog):
-    async with serving(few_topics) as (_, disco, _, browser):
+    async with serving(FEW_TOPICS) as (_, disco, _, browser):
         for topic in TOPICS:
             await browser.join(topic)
 
@@ -117,7 +118,7 @@ async def leave_while_subscribing(disco, own, browser, topic):
     ],
 )
 async def test_a_leave_frees_the_quotas_in_the_agent(leave, others):
-    async with serving(few_topics) as (_, disco, own, browser):
+    async with serving(FEW_TOPICS) as (_, disco, own, browser):
         for topic in TOPICS[:others]:
             await browser.join(topic)
         for number in range(len(TOPICS)):

@@ -14,7 +14,6 @@ from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
 from tests.adapters.presence_app import authorize
 from tests.agent.harness import Cluster
-from tests.agent.programs import few_watches
 from tests.phoenix.sockets import OK, connected
 from tests.soak import in_soak
 from tests.waiting import DEADLINE
@@ -124,16 +123,17 @@ async def test_unread_messages_at_a_restart_cost_idle_topics_no_missed(cluster, 
 
 
 async def test_all_topics_resume_and_leave_room_for_watches_of_services():
-    servers, topics = few_watches.WATCHES_PER_USER + 1, PRIVATE[:3]
+    servers, topics = 6, PRIVATE[:3]
+    few_watches = {"agent.events.watches.WATCHES_PER_USER_MAX": servers - 1}
     with Cluster() as cluster:
-        cluster.start("a", program=few_watches.__name__)
+        cluster.start("a", constants=few_watches)
         async with AsyncExitStack() as stack:
             browsers = [
                 (await stack.enter_async_context(serving(cluster, topics)))[2]
                 for _ in range(servers)
             ]
             await asyncio.to_thread(cluster["a"].stop)
-            agent = await asyncio.to_thread(cluster.start, "a", program=few_watches.__name__)
+            agent = await asyncio.to_thread(cluster.start, "a", constants=few_watches)
             disco = await stack.enter_async_context(AsyncDisco(agent.socket, timeout=DEADLINE))
             for topic in topics:
                 await disco.track(topic, "bob")

@@ -10,10 +10,19 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from discoagent import Disco
 from discoagent.model.presence import Tracked
 from tests.agent.harness import Cluster, Events, scratch_directory
+from tests.agent.programs.rare_commits import DELAYED_COMMITS, LONG
 from tests.agent.restarting import NO_CLIENT_AWAITED
 from tests.waiting import DEADLINE, wait_until
 
 RARE_COMMITS = "tests.agent.programs.rare_commits"
+# Presence is batched as in a large cluster, once three peers have changed theirs.
+LONGEST_PAUSE = {
+    "core.batching.PUSHES_PER_SECOND": 1 / LONG,
+    "core.batching.BUSY_SECONDS": LONG,
+    "agent.events.resume.REACH_SECONDS": LONG,
+}
+# Nor does a timer push a batch or commit one during a test.
+ENDLESS_PAUSE = LONGEST_PAUSE | DELAYED_COMMITS | {"core.batching.PAUSE_MAX": LONG}
 WAIT_MS = round(DEADLINE * 1000)
 NO_HEARTBEAT = NO_CLIENT_AWAITED | {
     "timing.heartbeat_interval": f"{10 * DEADLINE:g}s",
@@ -49,8 +58,7 @@ def batching_cluster():
     """Run four agents that count each other as busy. Only `a` never pushes by a timer."""
     with Cluster(settings=NO_HEARTBEAT) as cluster:
         for node in "bcda":
-            program = "endless_pause" if node == "a" else "longest_pause"
-            cluster.start(node, program=f"tests.agent.programs.{program}")
+            cluster.start(node, constants=ENDLESS_PAUSE if node == "a" else LONGEST_PAUSE)
             cluster.wait_acquainted()
         for _ in range(2):  # a peer may get the first change with its initial sync
             for agent in cluster.agents.values():

@@ -9,15 +9,15 @@ from discoagent import Disco
 from discoagent.api.protocol import WATCH_CREDIT
 from discoagent.errors import InvalidRequest
 from discoagent.model.presence import TopicEvent
+from tests.agent.constants import FEW_TOPICS, ORDINARY, STREAMS, SUBSCRIBED
 from tests.agent.harness import Cluster, Raw, scratch_directory, start_agent
-from tests.agent.programs import few_topics
 from tests.agent.users import STRANGER, as_user
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 
 KINDS = ["watch", "listen"]
-FULL = [f"user:{it}" for it in range(few_topics.SUBSCRIBED)]
+FULL = [f"user:{it}" for it in range(SUBSCRIBED)]
 
 
 class Multiplexed:
@@ -56,7 +56,7 @@ def agent():
         config = directory / "agent.toml"
         config.write_text('socket_mode = "0666"\n[policy]\nlisten = { secret = [] }\n')
         flags = ["--config", str(config)]
-        with start_agent(directory, program=few_topics.__name__, arguments=flags) as agent:
+        with start_agent(directory, constants=FEW_TOPICS, arguments=flags) as agent:
             agent.wait_caught_up()  # or that event would come between the expected ones
             yield agent
 
@@ -174,7 +174,7 @@ def test_a_stream_belongs_to_its_connection(agent, raw):
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_end_of_a_connection_frees_its_quotas(agent, raw, kind):
     with Raw(agent.socket) as first:
-        streams = [Multiplexed(first, kind) for _ in range(few_topics.STREAMS - 1)]
+        streams = [Multiplexed(first, kind) for _ in range(STREAMS - 1)]
         streams[0].subscribe(*FULL)
         last = Multiplexed(raw, kind)
         assert raw.refusal("multiplex", kind=kind).kind == last.refusal("further").kind == "limit"
@@ -188,14 +188,14 @@ def test_the_end_of_a_connection_frees_its_quotas(agent, raw, kind):
 
 
 def test_opened_watches_count_as_watches_of_one_topic(raw, disco):
-    streams = [Multiplexed(raw, "watch") for _ in range(few_topics.ORDINARY + 1)]
+    streams = [Multiplexed(raw, "watch") for _ in range(ORDINARY + 1)]
     for stream in streams:
         stream.subscribe("popular")
 
     disco.track("popular", "bob")
 
     *admitted, refused = (raw.answer_to(it.opened("popular")) for it in streams)
-    assert [body[0][0] for _, _, body in admitted] == ["added"] * few_topics.ORDINARY
+    assert [body[0][0] for _, _, body in admitted] == ["added"] * ORDINARY
     assert "3 watches of one topic, the maximum" in refused[2]["message"]
     assert raw.watch("web").present() == []
 

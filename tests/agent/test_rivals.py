@@ -43,10 +43,10 @@ def test_a_rival_that_outbids_each_incarnation() -> None:
 
 def test_reports_that_are_far_apart() -> None:
     """Each restore of a fresh snapshot causes one. They do not add up over the months."""
-    program = "tests.agent.programs.forgets_rivals"
+    constants = {"agent.supervisor.RISES_SECONDS": 0.0}  # as if each incarnation had run long
     with (
         scratch_directory() as directory,
-        start_agent(directory, settings=ANY_USER, program=program) as agent,
+        start_agent(directory, settings=ANY_USER, constants=constants) as agent,
     ):
         report_rivals(agent)
 

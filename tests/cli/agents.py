@@ -24,11 +24,14 @@ class Agent:
         cluster: str = "cli",
         program: str = DAEMON,
         settings: Mapping[str, str] | None = None,
+        *,
+        constants: Mapping[str, object] | None = None,
     ) -> None:
         self.node = node
         self.directory = directory
         self.cluster = cluster
         self.program = program
+        self.constants = constants
         self.settings = {"labels.rack": f"rack-{node}", **(settings or {})}
         self.endpoint = free_address()
         self.process: AgentProcess | None = None
@@ -60,6 +63,7 @@ class Agent:
             cluster=self.cluster,
             settings=self.settings,
             program=self.program,
+            constants=self.constants,
         )
         self.endpoint = self.process.bind
 

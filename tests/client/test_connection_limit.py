@@ -20,13 +20,16 @@ CALLS = {
     "monitor": lambda disco: next(disco.monitor()),
 }
 
+# A user gets two connections, and the agent keeps one more open to answer it.
+FEW_CONNECTIONS = {"api.protocol.CONNECTIONS_MAX": 4, "agent.local_api.connections.REFUSED_MAX": 1}
+
 
 @pytest.fixture(scope="module", params=[2, 3], ids=["at the limit", "with refused ones waiting"])
 def full(request):
     """Return the socket of an agent to which this user has so many idle connections."""
     with (
         scratch_directory() as directory,
-        start_agent(directory, program="tests.agent.programs.few_connections") as agent,
+        start_agent(directory, constants=FEW_CONNECTIONS) as agent,
         contextlib.ExitStack() as idle,
     ):
         for _ in range(request.param):

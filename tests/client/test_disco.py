@@ -22,8 +22,8 @@ from discoagent.errors import (
 )
 from discoagent.model.check import Check
 from discoagent.model.instance import Event, Lifetime
+from tests.agent.constants import ROOM, SMALL_BATCHES
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
-from tests.agent.programs.small_batches import ROOM
 from tests.client.blocking import Connect
 from tests.ports import free_address
 from tests.waiting import DEADLINE, PATIENCE, wait_until
@@ -38,10 +38,9 @@ def disco(agent: AgentProcess, connect: Connect) -> Iterator[Disco]:
 @pytest.fixture
 def small(connect: Connect) -> Iterator[Disco]:
     """Return a client of an agent whose watches have small batches."""
-    program = "tests.agent.programs.small_batches"
     with (
         scratch_directory() as directory,
-        start_agent(directory, program=program) as agent,
+        start_agent(directory, constants=SMALL_BATCHES) as agent,
         connect(agent.socket, timeout=DEADLINE) as disco,
     ):
         yield disco

@@ -13,6 +13,7 @@ from discoagent.aio import AsyncDisco
 from discoagent.client import answers
 from discoagent.client._async import resolver as async_resolver
 from discoagent.client._sync import resolver
+from tests.agent.constants import NEVER_ALONE
 from tests.agent.harness import Cluster
 from tests.waiting import DEADLINE, wait_until
 
@@ -108,7 +109,7 @@ def test_an_agent_that_is_not_ready_does_not_replace_the_answer(cluster, client)
     resolve("far")
     os.kill(cluster["b"].pid, signal.SIGSTOP)
     cluster["a"].stop()
-    cluster.start("a", ready=False, program="tests.agent.programs.never_alone")
+    cluster.start("a", ready=False, constants=NEVER_ALONE)
     with Disco(cluster["a"].socket, require=False) as disco:
         wait_until(lambda: _answers(disco))
 

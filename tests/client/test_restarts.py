@@ -14,8 +14,8 @@ from discoagent.agent.stored.tombstones import TOMBSTONES_MAX
 from discoagent.client import Disco, Registration, Spec
 from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
 from discoagent.model.instance import Event
+from tests.agent.constants import ROOM, SMALL_BATCHES
 from tests.agent.harness import Cluster
-from tests.agent.programs.small_batches import ROOM
 from tests.client.blocking import Connect
 from tests.leaks import keepers
 from tests.waiting import DEADLINE, wait_until
@@ -315,7 +315,7 @@ def test_a_watch_of_an_agent_that_never_returns_can_be_closed(
 def test_agent_restarts_during_the_present_of_a_watch(cluster: Cluster, disco: Disco) -> None:
     """Cut off after some batches of a long present: each instance is shown once."""
     cluster["a"].stop()
-    cluster.start("a", program="tests.agent.programs.small_batches")
+    cluster.start("a", constants=SMALL_BATCHES)
     total = 2 * ROOM
     disco.register_many([Spec("bulk", id=str(n), port=1) for n in range(total)])
     watch = disco.watch("bulk")

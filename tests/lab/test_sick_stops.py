@@ -31,7 +31,8 @@ class Node:
         flags += [f"--key-file={directory}/cluster.key", f"--config={directory}/agent.toml"]
         flags += [f"--set={key}={value}" for key, value in NO_DOORS.items()]
         kind = self.host.inside(AgentProcess, OBEYS_MODES)
-        agent = kind(directory, "a", flags, "tests.agent.programs.rare_retries")
+        hourly = {"store.store.RETRY_SECONDS": 3600.0, "agent.incarnation.SEND_AGAIN": 3600.0}
+        agent = kind(directory, "a", flags, constants=hourly)
         self.agent = self._ending.enter_context(agent)
         agent.wait_ready()
 

@@ -14,7 +14,8 @@ from discoagent.agent.join.listing import read_addresses
 from discoagent.config.join import CommandEntry
 from discoagent.errors import shorten
 from tests.agent.busy import sync
-from tests.agent.harness import own_loopback, scratch_directory, start_agent
+from tests.agent.constants import NEVER_ALONE
+from tests.agent.harness import DAEMON, own_loopback, scratch_directory, start_agent
 from tests.agent.health.test_exec_check import processes_with
 from tests.agent.programs import tells_objects
 from tests.cli.ctl import ctl
@@ -22,9 +23,13 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 
-HASTY = "tests.agent.programs.hasty_join"
+# The command runs again after a twentieth of a second.
+HASTY = {
+    "agent.join.listing.FIRST_PAUSE": 0.05,
+    "agent.join.listing.LONGEST_PAUSE": 0.05,
+    "agent.health.process_reaper.LOOK_INTERVAL": 0.02,
+}
 IMPATIENT = "tests.agent.programs.impatient_join"
-NEVER_ALONE = "tests.agent.programs.never_alone"
 
 
 @pytest.fixture
@@ -64,7 +69,7 @@ def warnings(agent):
 def test_it_joins_the_printed_host_and_says_so(directory):
     with start_agent(directory, "a") as a:
         entry = script(directory, f'echo "{a.bind}"; echo "$1" > {directory}/argument')
-        with start_agent(directory, "b", join=[entry], program=NEVER_ALONE) as b:
+        with start_agent(directory, "b", join=[entry], constants=NEVER_ALONE) as b:
             status = b.status()
             assert members(b) == {"a", "b"}
             shown = ctl("--socket", b.socket, "status").out
@@ -82,7 +87,7 @@ def test_it_joins_the_printed_host_and_says_so(directory):
 def test_a_host_that_comes_later_is_found_and_then_the_command_rests(directory):
     entry = script(directory, f"cat {directory}/hosts")
     (directory / "hosts").touch()
-    with start_agent(directory, "b", join=[entry], program=HASTY) as b:
+    with start_agent(directory, "b", join=[entry], constants=HASTY) as b:
         assert b.status()["alone"]
         assert "unless this is the first host" in {it[0]: it[3] for it in b.findings()}["join"]
         with start_agent(directory, "a") as a:
@@ -130,8 +135,10 @@ TOO_LONG = "it had not ended within 0.2 s"
 )
 def test_a_bad_command_gives_one_warning_and_leaves_no_process(directory, text, cause):
     entry = script(directory, f"[ -e {directory}/mended ] && exit; {text}")
-    program = IMPATIENT if TOO_LONG in cause else HASTY
-    with start_agent(directory, join=[entry], program=program, ready=False) as agent:
+    program = IMPATIENT if TOO_LONG in cause else DAEMON
+    with start_agent(
+        directory, join=[entry], program=program, constants=HASTY, ready=False
+    ) as agent:
         wait_until(lambda: runs(directory) >= 3)
         agent.wait_ready()
         (warning,) = warnings(agent)
@@ -160,7 +167,7 @@ def test_a_command_that_cannot_be_run(directory, content, cause):
 def test_a_home_that_is_too_deep_to_remove_is_no_failure(directory):
     entry = script(directory, f'[ -e {directory}/deep ] || mkdir -p {directory}/deep "$HOME{DEEP}"')
     try:
-        with start_agent(directory, join=[entry], program=HASTY, ready=False) as agent:
+        with start_agent(directory, join=[entry], constants=HASTY, ready=False) as agent:
             wait_until(lambda: runs(directory) >= 2 or agent.process.poll())
             assert agent.stop() == 0
     finally:
@@ -169,7 +176,7 @@ def test_a_home_that_is_too_deep_to_remove_is_no_failure(directory):
 
 def test_good_words_count_beside_bad_ones_and_outlast_failures(directory):
     entry = script(directory, "echo 'what?' 127.0.0.1:1")
-    with start_agent(directory, join=[entry], program=HASTY, ready=False) as agent:
+    with start_agent(directory, join=[entry], constants=HASTY, ready=False) as agent:
         agent.logged("no usable addresses (1 in all)")
         for text, cause in (("exit 1", "exit code 1"), ("echo ? !", "2 in all")):
             script(directory, text)

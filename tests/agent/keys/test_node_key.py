@@ -10,11 +10,11 @@ import pytest
 
 from discoagent.agent.keys import storage
 from discoagent.agent.peers.stalls import MEASURE_INTERVAL
+from discoagent.core.greeter import GREETING_TIMEOUT
 from discoagent.mesh.curve import NodeKey
 from discoagent.model.cluster_key import ClusterKey, write_new
 from discoagent.store.versions import LATER_FORMAT
-from tests.agent.harness import AgentProcess, Cluster
-from tests.agent.programs import early_stalls
+from tests.agent.harness import DAEMON, AgentProcess, Cluster
 from tests.agent.restarting import NO_CLIENT_AWAITED, Witness, mark, told
 from tests.waiting import DEADLINE, wait_until
 
@@ -33,11 +33,14 @@ def cluster() -> Iterator[Cluster]:
 
 
 def start(
-    cluster: Cluster, node: str, *flags: str, program: str = "bound_by_modes"
+    cluster: Cluster,
+    node: str,
+    *flags: str,
+    program: str = "tests.agent.programs.bound_by_modes",
+    **options,
 ) -> AgentProcess:
     flags = ("--key-file", str(cluster.directory / "key"), *flags)
-    program = f"tests.agent.programs.{program}"
-    return cluster.start(node, arguments=flags, settings=SETTINGS, program=program)
+    return cluster.start(node, arguments=flags, settings=SETTINGS, program=program, **options)
 
 
 def key_of(node: str, agent: AgentProcess) -> str:
@@ -166,9 +169,12 @@ def test_a_refusal_is_no_stall(cluster: Cluster) -> None:
     wait_until(lambda: key_of("b", a))
     b.stop()
     (b.state / "node.key").unlink()
-    b = start(cluster, "b", program="early_stalls")
+    stall_seconds = 2.5 * GREETING_TIMEOUT
+    b = start(
+        cluster, "b", constants={"agent.peers.stalls.STALL_SECONDS": stall_seconds}, program=DAEMON
+    )
     b.logged(REFUSED)
-    time.sleep(early_stalls.STALL_SECONDS + 2 * MEASURE_INTERVAL)
+    time.sleep(stall_seconds + 2 * MEASURE_INTERVAL)
 
     assert [it for it in b.findings() if it[0] == "path"] == []
 

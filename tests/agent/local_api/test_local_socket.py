@@ -16,9 +16,9 @@ import zmq
 from discoagent.api import protocol
 from discoagent.errors import NoInstance
 from discoagent.model.instance import Instance, ServiceEvent
+from tests.agent.constants import ROOM, SMALL_BATCHES
 from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.local_world import a_process
-from tests.agent.programs.small_batches import ROOM
 from tests.agent.users import as_user
 
 pytestmark = pytest.mark.thorough
@@ -202,10 +202,9 @@ def test_a_watch_gets_the_changes_of_all_clients(agent: AgentProcess, asker: Raw
 
 def test_a_watcher_that_does_not_read_gets_a_reset() -> None:
     """The agent stores a limited number of its events; afterwards it has the present instances."""
-    program = "tests.agent.programs.small_batches"
     with (
         scratch_directory() as directory,
-        start_agent(directory, program=program) as agent,
+        start_agent(directory, constants=SMALL_BATCHES) as agent,
         agent.raw() as asker,
         agent.raw() as sleeper,
     ):

@@ -1,8 +1,8 @@
-"""As `hasty_join`, and the command's time is up soon after it has written to stderr."""
+"""An agent whose command in `join` runs out of time soon after it has written to stderr."""
 
+from discoagent.agent.command import main
 from discoagent.agent.health.command import CommandRun
 from discoagent.agent.join import listing
-from tests.agent.programs.hasty_join import main
 
 give_up = CommandRun._give_up
 

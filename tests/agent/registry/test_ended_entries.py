@@ -111,7 +111,8 @@ def test_a_peer_sees_the_instance_go_first_and_each_cause():
 @pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
 def test_a_stop_during_the_removal_leaves_only_the_live_meta(stop):
     with Cluster("b") as cluster, a_process() as process:
-        a, b = cluster.start("a", program="tests.agent.programs.one_slice"), cluster["b"]
+        one_slice = {"agent.registry.ended_entries.UNPUSHED_MAX": 0}  # it never begins a second one
+        a, b = cluster.start("a", constants=one_slice), cluster["b"]
         with a.raw() as owner:
             track_many(owner, "room", map(str, range(1_000)), lifetime=["process", process.pid])
             owner.ask("track", topic="room", key="live")

@@ -169,12 +169,14 @@ def test_an_agent_of_another_cluster(ask: Ask, directory: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "program", ["tests.agent.programs.next_hello", "tests.agent.programs.next_frames"]
+    "constants",
+    [{"core.greeter.WIRE": (2, 3), "core.handshake.WIRE": (2, 3)}, {"wire.codec.WIRE_VERSION": 2}],
+    ids=["greeting", "encoding"],
 )
-def test_an_agent_of_another_version(ask: Ask, directory: Path, program: str) -> None:
+def test_an_agent_of_another_version(ask: Ask, directory: Path, constants: dict) -> None:
     """Both agents report it, whether the greeting or only the encoding differs."""
     with (
-        start_agent(directory, "x", program=program) as x,
+        start_agent(directory, "x", constants=constants) as x,
         start_agent(directory, "a", join=[x.bind]) as a,
     ):
         for agent, others in ((a, {"ready"}), (x, set[str]())):

@@ -13,6 +13,7 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.model.instance import rfc3339
+from tests.agent.constants import NEVER_ALONE
 from tests.cli.agents import Agent, Pair
 from tests.cli.contract import faults
 from tests.cli.ctl import Ask
@@ -172,9 +173,9 @@ def test_an_unknown_name_may_be_older_than_the_log(agent, ask):
 
 def test_why_does_not_date_a_state_by_its_first_sight(agent, own_disco, ask):
     registered = own_disco.register("db", port=1, static=True).instance.registered_at
-    program = "tests.agent.programs.never_alone"  # or the instance may arrive after it is ready
+    constants = NEVER_ALONE  # or the instance may arrive after it is ready
     with (
-        Agent("b", agent.directory, program=program) as late,
+        Agent("b", agent.directory, constants=constants) as late,
         Disco(late.socket, timeout=DEADLINE) as disco,
     ):
         late.start(agent.endpoint)

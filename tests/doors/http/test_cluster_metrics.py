@@ -4,6 +4,7 @@ import socket
 
 import pytest
 
+from tests.agent.constants import NEVER_ALONE
 from tests.agent.harness import Cluster, own_loopback, start_agent
 from tests.doors.door import HttpDoor
 from tests.waiting import wait_until
@@ -73,8 +74,8 @@ def test_there_are_no_numbers_while_the_agent_is_away_or_not_ready(tmp_path):
         assert door.ask("/v1/services").status == 200
 
         seed.bind((own_loopback(), 0))  # it refuses connections
-        join, program = ["{}:{}".format(*seed.getsockname())], "tests.agent.programs.never_alone"
-        with start_agent(tmp_path, join=join, ready=False, program=program):
+        join = ["{}:{}".format(*seed.getsockname())]
+        with start_agent(tmp_path, join=join, ready=False, constants=NEVER_ALONE):
             wait_until(lambda: "not ready" in refusal())
 
 
