@@ -16,7 +16,6 @@ from tests.benchmarks import (
     interfaces,
     links,
     mesh,
-    private_topics,
     stalls,
     web_host,
 )
@@ -29,26 +28,21 @@ CASES = {
     "busy": busy.CASES,
     "interfaces": interfaces.CASES,
     "links": tuple(links.CASES),
-    "private_topics": private_topics.CASES,
     "stalls": stalls.CASES,
     "web_host": tuple(web_host.CASES),
 }
 OPTIONS = {
     "ageing": ("full_tables", "ages"),
     "busy": ("cases", "seconds", "baseline"),
-    "counting": ("baseline",),
     "web_host": ("cases", "seconds", "baseline"),
     "interfaces": ("cases", "seconds", "baseline"),
     "links": ("cases", "seconds"),
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
-    "private_topics": ("cases", "baseline"),
-    "repeated_queries": ("baseline",),
     "scale": ("baseline",),
     "stalls": ("cases", "seconds"),
     "wave": ("agents", "factor", "baseline"),
-    "door_weight": ("baseline",),
     "browsers": ("authorize", "cases", "seconds", "baseline"),
 }
 

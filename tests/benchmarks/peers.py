@@ -35,8 +35,8 @@ import msgpack
 
 from tests.agent.harness import Cluster, scratch_directory
 from tests.benchmarks.kit.processes import resident
+from tests.benchmarks.kit.propagation import Way, bare_chain, measured, through_agents
 from tests.benchmarks.kit.report import row, times, title
-from tests.benchmarks.propagation import Way, bare_chain, measured, through_agents
 from tests.waiting import wait_until
 
 ROUNDS = 5
@@ -48,7 +48,7 @@ GOSSIP_SECONDS = {"lan": 0.2, "local": 0.1}  # by Serf's profile
 def main(*, rounds: int = ROUNDS, samples: int = SAMPLES) -> None:
     """Measure, and print each figure beside its floor."""
     title("peers: one change after quiet -> a watcher elsewhere")
-    with Cluster("a", "b") as cluster, bare_chain(cluster, "front", "back") as floor:
+    with Cluster("a", "b") as cluster, bare_chain(cluster) as floor:
         with through_agents(cluster) as way:
             times("discoagent", measured(way, floor, rounds, samples))
         _memory("discoagent", cluster["b"].pid)

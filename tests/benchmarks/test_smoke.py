@@ -7,80 +7,42 @@ import pytest
 from click.testing import CliRunner
 
 from tests.benchmarks import (
-    adapters,
     ageing,
     balancing,
     broadcasts,
     browsers,
     busy,
     cells,
-    channel_layers,
     checks,
-    closed_tabs,
     consul,
     containers,
-    counting,
     crowd,
-    datacenters,
-    door_weight,
-    doors,
-    encryption,
     flood,
     interfaces,
-    large_services,
     lifetimes,
     lost_agents,
     memory,
     mesh,
-    old_log,
     overload,
     peers,
-    pipelined,
-    presence,
-    private_topics,
-    propagation,
-    reading,
-    repeated_queries,
     scale,
-    scrape,
     soak,
     stalls,
-    steering,
-    tls,
     traffic,
     turns,
     unread_streams,
     wan_port,
     wave,
     web_host,
-    xds,
 )
 from tests.benchmarks.__main__ import main, names
 from tests.benchmarks.kit import catalog_cases, report
-from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY
 from tests.soak import in_soak
 
 pytestmark = pytest.mark.thorough
 
-FEW_TOPICS = private_topics.Size(topics=4, most=8, rooms=(2,), rounds=2, look=0.02)
 TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
-    "propagation": (
-        partial(propagation.main, rounds=1, samples=3, resident=200),
-        ["nothing else resident", "200 entries resident"],
-    ),
-    "pipelined": (
-        partial(pipelined.main, rounds=1, one_by_one=3, bulk=200),
-        ["one at a time", "pipelined, 200", "200 of 200 on every peer", "newcomer"],
-    ),
-    "presence": (
-        partial(presence.main, watches=3, metas=12),
-        ["a restart with 3 watches", "all metas leave"],
-    ),
-    "private_topics": (
-        partial(private_topics.main, FEW_TOPICS, ("tracked",)),
-        ["a first join", "memory of a topic", "a restart with 2"],
-    ),
     "memory": (
         partial(memory.main, entries=200, idle_seconds=0.1, settle=0.1),
         ["idle agent, memory", "idle agent, share of a core", "its owner", "a replica"],
@@ -88,14 +50,6 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "lifetimes": (
         partial(lifetimes.main, rounds=1, deaths=1, resident=50),
         ["a registered process", "the child of `run`", "the wrapper of `run`", "50 entries"],
-    ),
-    "encryption": (
-        partial(encryption.main, rounds=1, samples=3, idle_seconds=0.1, peers=5),
-        ["register on a", "idle, memory", "10,000 changes", "a connection", "a message to 5 peers"],
-    ),
-    "adapters": (
-        partial(adapters.main, rounds=1, requests_each=2, sizes=(20,)),
-        ["async httpx, 20 instances", "requests, 20 instances", "after a pause"],
     ),
     "balancing": (
         partial(balancing.main, calls=4, sicknesses=("503",)),
@@ -109,29 +63,13 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         partial(busy.steady, "tiny", busy.Case(busy.Setup(5, users=20), 100), [TODAY], 0.2, 2),
         ["written to disk", "sync requests", "delay of a join", "delay of a registration"],
     ),
-    "channel_layers": (
-        partial(
-            channel_layers.main,
-            rounds=1,
-            cases=[it._replace(count=2, seconds=0.001) for it in channel_layers.CASES[:3]],
-        ),
-        ["a channel, CPU time", "a group of 1, latency", "a group of 500, by process; ours"],
-    ),
     "checks": (
         partial(checks.main, checks=3, interval=0.1, seconds=0.1),
         ["3 checks, share of a core", "a run of an exec check"],
     ),
-    "closed_tabs": (
-        partial(closed_tabs.main, visits=20, expiry=0.1, seconds=0.5),
-        ["after expiry"],
-    ),
     "containers": (
         partial(containers.main, containers=2, idle_seconds=0.1, deaths=0),
         ["2 containers, share of a core", "2 containers, memory"],
-    ),
-    "counting": (
-        partial(counting.main, answers=5, rounds=1, rows=10),
-        ["DNS, from the cache", "/v1/instances", "with 10 rows", "/metrics then"],
     ),
     "crowd": (
         partial(crowd.main, agents=3, seconds=1.0, settle=0.1),
@@ -148,18 +86,6 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "flood": (
         partial(flood.main, rounds=1, samples=3, entries=50),
         ["a flood of gets", "40 mute readers", "memory of the mute readers"],
-    ),
-    "doors": (
-        partial(doors.main, rounds=1, samples=5, entries=500, rate=100),
-        ["register -> watcher", "an answer, p99", "without an answer", "the door's time"],
-    ),
-    "large_services": (
-        partial(large_services.main, services=4, each=10, queries=20, rounds=1),
-        ["sN.service SRV", "all of these", "memory that the queries add"],
-    ),
-    "repeated_queries": (
-        partial(repeated_queries.main, names=2, crowd=30, queries=20, rounds=1),
-        ["A, 20 instances", "SRV, 20 instances", "truncated", "A, 3 of 30 instances"],
     ),
     "scale": (
         partial(
@@ -179,24 +105,11 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
             "peers alive, until ready",
         ],
     ),
-    "old_log": (
-        partial(old_log.main, sizes=(20,), rounds=1, settle=0, release=False),
-        ["21 rows", "why db", "history of all", "growth"],
-    ),
-    "scrape": (
-        partial(scrape.main, services=3, each=2, rounds=1, samples=2),
-        ["all instances passing", "the size of its answer", "all instances maint"],
-    ),
     "peers": (partial(peers.main, rounds=1, samples=2), ["discoagent", "redis", "etcd", "serf"]),
     "stalls": (
         partial(stalls.main, instances=20, seconds=0.1),
         ["selects none of 10", "10 in maintenance", "later stalls of the exporting"],
     ),
-    "steering": (
-        partial(steering.main, samples=2, instances=20, peers=3, seconds=0.2),
-        ["to a watcher", "pause of 20 instances", "among 3 peers"],
-    ),
-    "tls": (partial(tls.main, connections=3), ["a renewal", "silent before", "silent after"]),
     "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),
     "turns": (
         partial(turns.main, peers=3, instances=40, hosts=4, seconds=0.2),
@@ -214,18 +127,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         partial(wan_port.main, seconds=0.1, rotations=1),
         ["a wrong key", "garbage", "oversized", "random views", "peak memory", "rotation"],
     ),
-    "xds": (
-        partial(xds.main, rounds=1, samples=1, sizes=(3,), streams=2),
-        ["idle, memory", "register -> response", "CPU time, streams: 2", "memory, streams: 2"],
-    ),
-    "reading": (
-        partial(reading.main, rounds=1, samples=reading.Samples(1, 2, 1), entries=50),
-        ["all", "usable ones", "list 50 through the client", "get one", "discoctl list"],
-    ),
 }
 
 # The quick ones among those with figures in the documents. A release runs the others with the soak.
-IN_CI = {"memory", "peers", "propagation", "scale"}
+IN_CI = {"memory", "peers", "scale"}
 
 
 @pytest.mark.parametrize("name", [it if it in IN_CI else in_soak(it) for it in TINY])
@@ -250,14 +155,11 @@ def test_the_benchmark_of_a_web_host(case: str, capsys: pytest.CaptureFixture[st
         assert f"  {figure}  " in printed
 
 
-def test_the_benchmark_of_datacenters(capsys: pytest.CaptureFixture[str]) -> None:
-    """`cells` runs with it."""
-    datacenters.main(
-        rounds=1, samples=2, sizes=(3,), delays=(5,), cell=cells.Size(4, 20, (2,), 0.3)
-    )
+def test_the_benchmark_of_cells(capsys: pytest.CaptureFixture[str]) -> None:
+    cells.main(cells.Size(4, 20, (2,), 0.3))
 
     printed = capsys.readouterr().out
-    for figure in ("remote event", "held view", "first query", "a change", "idle poll", "cached"):
+    for figure in ("share of a core", "idle poll", "cached"):
         assert figure in printed
 
 
@@ -310,22 +212,6 @@ def test_the_benchmark_of_interfaces(capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.soak
-def test_the_benchmark_of_idle_topics(capsys: pytest.CaptureFixture[str]) -> None:
-    """The other cases of `private_topics`. They wait for each of many agents to catch up."""
-    private_topics.main(FEW_TOPICS, ("idle", "door", "rooms", "crash"))
-
-    printed = capsys.readouterr().out
-    for figure in (
-        "a restart with 8",
-        "after a message",
-        "door: a restart",
-        "a new socket",
-        "crash",
-    ):
-        assert figure in printed
-
-
-@pytest.mark.soak
 @pytest.mark.usefixtures("node_environment")
 def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
     """It needs a real server, and finds all lists right."""
@@ -337,18 +223,6 @@ def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
     printed = capsys.readouterr().out
     assert (printed.count(" 0 wrong lists"), printed.count("memory")) == (4, 2)
     assert "collector tuned" in printed
-
-
-@pytest.mark.soak
-@pytest.mark.releases
-@pytest.mark.timeout(600)
-def test_the_benchmark_of_the_weight_of_doors(capsys: pytest.CaptureFixture[str]) -> None:
-    """It needs the code of a release as its baseline."""
-    door_weight.main(agents=1, entries=40, rounds=1, repeats=1, baseline=PREVIOUS.commit)
-
-    printed = capsys.readouterr().out
-    for figure in ("PSS if alone", "instances, after a change", "state/any, after a change"):
-        assert figure in printed
 
 
 @pytest.mark.soak
