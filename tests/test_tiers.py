@@ -12,7 +12,7 @@ pytestmark = pytest.mark.thorough
 
 # One slow file with a quick test, one without, and a cheap one.
 FILES = (
-    "tests/cli/commands/test_dev.py",
+    "tests/cli/commands/dev/test_dev.py",
     "tests/sim/test_guard.py",
     "tests/model/test_duration.py",
 )

@@ -36,7 +36,7 @@ def layers(socket, count):
 
 async def layer_call(socket, shortage, call, before):
     """The message 1 is sent during the shortage, and 2 afterwards."""
-    from tests.adapters.layers import member, numbered, rest
+    from tests.adapters.channels.layers import member, numbered, rest
 
     layer, other = layers(socket, 2)
     theirs, ours = await member(other), None
@@ -103,7 +103,7 @@ async def layer_calls(socket, shortage):
 
 async def worker(socket, shortage):
     """It gets each job, also those for a group that has its name."""
-    from tests.adapters.layers import numbered, rest
+    from tests.adapters.channels.layers import numbered, rest
 
     reader, sender = layers(socket, 2)
     await reader.group_add("workers", "thumbs")
@@ -121,7 +121,7 @@ async def worker(socket, shortage):
 async def handover(socket):
     """A job that came during the shortage moves to a free reader, although no other follows."""
     from discoagent.adapters.channels import station
-    from tests.adapters.layers import numbered, rest
+    from tests.adapters.channels.layers import numbered, rest
 
     station.SWEEP_SECONDS_MAX = 0.05
     busy, free = layers(socket, 2)
@@ -137,7 +137,7 @@ async def handover(socket):
 
 
 def sites(socket, kind, count):
-    from tests.adapters.chats import sites
+    from tests.adapters.socketio.chats import sites
 
     return [getattr(sites, kind)(socket, NAME) for _ in range(count)]
 
@@ -145,7 +145,7 @@ def sites(socket, kind, count):
 def first_client(socket, kind, shortage):
     """After a first attempt during the shortage, a client gets the messages of other processes."""
     from discoagent.adapters.socketio import link
-    from tests.adapters.chats.sites import Client
+    from tests.adapters.socketio.chats.sites import Client
 
     link.REFUSED_RETRY_SECONDS = 0.05
     here, there = sites(socket, kind, 2)
@@ -161,7 +161,7 @@ def first_client(socket, kind, shortage):
 
 def emit(socket, kind, shortage):
     """All get an event or none. Only without a descriptor it stays local, with a warning."""
-    from tests.adapters.chats.sites import Client
+    from tests.adapters.socketio.chats.sites import Client
 
     here, there = sites(socket, kind, 2)
     local, remote = Client(here), Client(there)

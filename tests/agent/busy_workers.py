@@ -1,6 +1,6 @@
 """Workers of Django Channels on an agent that holds presence changes back."""
 
-from tests.adapters.layers import Program
+from tests.adapters.channels.layers import Program
 from tests.agent.busy import hold_join, users
 from tests.waiting import wait_until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from discoagent import Disco
-from tests.adapters.layers import Program
+from tests.adapters.channels.layers import Program
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
 from tests.waiting import DEADLINE, wait_until

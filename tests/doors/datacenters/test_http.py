@@ -12,10 +12,10 @@ from discoagent.client import Disco
 from discoagent.consul.definitions import read_service
 from discoagent.doors.http.consul import remote, remote_changes
 from discoagent.doors.remote import RemoteClient
-from tests.doors.consul.test_addresses import URLS
-from tests.doors.consul.test_indexes import as_in_lua
 from tests.doors.datacenters.east import HOSTS
 from tests.doors.door import HttpDoor
+from tests.doors.http.consul.test_addresses import URLS
+from tests.doors.http.consul.test_indexes import as_in_lua
 from tests.doors.http.event_streams import Stream
 from tests.waiting import DEADLINE, wait_until
 

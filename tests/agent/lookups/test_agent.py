@@ -15,9 +15,9 @@ from discoagent.errors import InvalidRequest
 from discoagent.model.lookups import UNKNOWN
 from tests.adapters.callers import NO_ANSWER, with_requests
 from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.lookups.reading import counted
 from tests.cli.ctl import ARGV
 from tests.doors.dns_door import DnsDoor
-from tests.lookups.reading import counted
 from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 

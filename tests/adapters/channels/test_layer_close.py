@@ -6,7 +6,7 @@ from discoagent import Disco
 from discoagent.adapters.channels import leaving
 from discoagent.adapters.channels.envelopes import Envelope, Topics, pack_body
 from discoagent.adapters.messaging import sending
-from tests.adapters.layers import a, b, cluster, layer_at, numbered  # noqa: F401
+from tests.adapters.channels.layers import a, b, cluster, layer_at, numbered  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.waiting import DEADLINE, until, wait_until
 

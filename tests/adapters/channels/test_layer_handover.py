@@ -12,7 +12,7 @@ from discoagent.adapters.channels.envelopes import Envelope, pack_body
 from discoagent.adapters.channels.mailboxes import Limits, Mailboxes, Offer
 from discoagent.adapters.messaging.receiving import Receiver
 from discoagent.adapters.messaging.sending import Sender
-from tests.adapters.layers import Program, a, b, cluster, layer_at, numbered, rest  # noqa: F401
+from tests.adapters.channels.layers import Program, a, b, cluster, layer_at, numbered, rest  # noqa: F401
 from tests.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.thorough

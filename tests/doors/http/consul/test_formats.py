@@ -9,8 +9,8 @@ import pytest
 
 from tests.agent.harness import scratch_directory
 from tests.consul.test_filters import AS_IN_CONSUL
-from tests.doors.consul.test_files import CHECKS, SAMPLES, SERVICES, checks_at, services_at
 from tests.doors.door import ask
+from tests.doors.http.consul.test_files import CHECKS, SAMPLES, SERVICES, checks_at, services_at
 from tests.doors.programs import ProgramHost, missing
 from tests.waiting import wait_until
 

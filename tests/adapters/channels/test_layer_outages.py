@@ -10,7 +10,7 @@ from discoagent import AgentUnavailable, Refused
 from discoagent.adapters.channels import jobs
 from discoagent.adapters.messaging import sending
 from discoagent.core.timing import Timing
-from tests.adapters.layers import layer_at, member, numbered, rest  # noqa: F401
+from tests.adapters.channels.layers import layer_at, member, numbered, rest  # noqa: F401
 from tests.agent.harness import STEADY, Cluster
 from tests.waiting import until, wait_until
 

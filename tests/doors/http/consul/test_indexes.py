@@ -8,7 +8,7 @@ import pytest
 from discoagent.consul import names
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.consul.remote import Indexes
-from tests.doors.consul.test_work import Door
+from tests.doors.http.consul.test_work import Door
 from tests.waiting import DEADLINE
 
 WAIT = 0.05

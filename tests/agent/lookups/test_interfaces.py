@@ -12,13 +12,13 @@ from discoagent.aio import AsyncDisco
 from discoagent.doors.xds.messages import ENDPOINTS
 from tests.adapters.callers import CALLERS
 from tests.agent.harness import scratch_directory
+from tests.agent.lookups.reading import counted
 from tests.agent.sites import Sites
 from tests.cli.ctl import ARGV
 from tests.doors.backends import backend
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import Host, HttpDoor
 from tests.doors.xds.ads import Ads
-from tests.lookups.reading import counted
 from tests.processes import Running, isolated
 from tests.waiting import DEADLINE, wait_until
 

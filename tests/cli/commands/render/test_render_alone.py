@@ -7,7 +7,7 @@ import pytest
 from discoagent.client import Disco
 from tests.agent.harness import Cluster, scratch_directory
 from tests.cli.agents import Agent, clear
-from tests.cli.commands.test_render import FORMER, WEB, out, rendering, template
+from tests.cli.commands.render.test_render import FORMER, WEB, out, rendering, template
 from tests.cli.ctl import ANSWER_SECONDS, remark
 from tests.waiting import wait_until
 

@@ -16,7 +16,7 @@ from discoagent.datacenters.table import Table
 from discoagent.datacenters.view import View
 from discoagent.sim import CheckFailed
 from discoagent.sim.datacenters.agent import Agent
-from tests.sim import test_datacenters as stories
+from tests.sim.datacenters import test_datacenters as stories
 from tests.sim.mutation import Mutants, rewrite
 
 mutants = Mutants()

@@ -9,7 +9,7 @@ from channels.exceptions import ChannelFull
 
 from discoagent import Disco, Refused
 from discoagent.adapters.channels import ChannelLayer, jobs
-from tests.adapters.layers import a, b, cluster, layer_at, numbered  # noqa: F401
+from tests.adapters.channels.layers import a, b, cluster, layer_at, numbered  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.waiting import run_bounded, until

@@ -29,7 +29,7 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 
-CHATS = "tests.adapters.chats"
+CHATS = "tests.adapters.socketio.chats"
 UVICORN = ["uvicorn", f"{CHATS}.with_asgi:app", "--host=127.0.0.1", "--port=0", "--no-access-log"]
 GUNICORN = ["gunicorn", f"{CHATS}.with_flask:app", "--bind=127.0.0.1:0", "--no-control-socket"]
 THREADS, GEVENT = {"ASYNC_MODE": "threading"}, {"ASYNC_MODE": "gevent"}

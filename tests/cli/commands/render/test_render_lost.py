@@ -10,7 +10,7 @@ from discoagent.client.choice import WatchedInstances
 from discoagent.model.instance import Event
 from discoagent.system.output_files import OutputFile
 from tests.agent.harness import Cluster
-from tests.cli.commands.test_render import out, rendering, template
+from tests.cli.commands.render.test_render import out, rendering, template
 from tests.cli.ctl import ANSWER_SECONDS, remark
 from tests.cli.stubs import STATUS
 from tests.client.specimens import added, removed, row, updated

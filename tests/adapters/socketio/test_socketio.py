@@ -25,7 +25,7 @@ from discoagent.adapters.messaging.pieces import MESSAGE_BYTES_MAX
 from discoagent.adapters.socketio import AsyncManager, Manager, link
 from discoagent.errors import InvalidRequest
 from tests.adapters.cancellations import fail_after_a_cancellation
-from tests.adapters.chats.sites import URL, Client, LoopSite, ThreadSite
+from tests.adapters.socketio.chats.sites import URL, Client, LoopSite, ThreadSite
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.processes import Running

@@ -22,7 +22,7 @@ from channels.exceptions import ChannelFull, MessageTooLarge
 from discoagent import Disco, InvalidRequest
 from discoagent.adapters.channels import ChannelLayer, mailboxes
 from discoagent.adapters.messaging.pieces import EVENT, split
-from tests.adapters.layers import a, b, cluster, layer_at, member, numbered, rest  # noqa: F401
+from tests.adapters.channels.layers import a, b, cluster, layer_at, member, numbered, rest  # noqa: F401
 from tests.soak import in_soak
 from tests.waiting import until, wait_until
 
