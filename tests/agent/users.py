@@ -5,6 +5,7 @@ import os
 import pickle
 import pkgutil
 import pwd
+import tomllib
 import warnings
 from collections.abc import Callable
 from functools import cache
@@ -45,6 +46,7 @@ def load_all_modules() -> None:
             import_module(module.name)
     "localhost".encode("idna")  # as a request over HTTP does
     import_module("encodings.ascii")  # `open` needs it, although `encode` does not
+    tomllib.loads("number = 1")  # it imports its patterns lazily
 
 
 def as_user[T](uid: int, work: Callable[[], T]) -> T:
