@@ -31,7 +31,7 @@ LOADED = {  # by program
 REQUEST_MAX = 100_000  # bytes: arguments and environment
 
 _one_by_one = threading.Lock()
-_starters: dict[str, tuple[int, socket.socket]] = {}  # by program, once it is needed
+_starters: dict[tuple[str, str | None], tuple[int, socket.socket]] = {}  # by program and tree
 
 
 class Forked:
@@ -43,17 +43,19 @@ class Forked:
         environ: Mapping[str, str],
         program: str = AGENT,
         beside: int | None = None,
+        tree: str | None = None,
     ) -> None:
         """`argv`: the arguments of the agent; `environ`: its whole environment.
 
         A `program` that is not in LOADED is a module of the tests that alters an agent.
         `beside`: a process whose network, host name and mounts the agent gets.
+        `tree`: the directory with the agent's code, such as that of the previous release.
         """
         errors, its_errors = os.pipe()
         self._ended, its_end = os.pipe()
         request = json.dumps([[program, *argv], dict(environ), beside]).encode()
         with _one_by_one:
-            _, channel = _starter(program if program in LOADED else AGENT)
+            _, channel = _starter(program if program in LOADED else AGENT, tree)
             socket.send_fds(channel, [request], [its_errors, its_end])
             self.pid = int(channel.recv(20))
         os.close(its_errors)
@@ -95,19 +97,21 @@ def starters() -> set[int]:
     return {pid for pid, _ in _starters.values()}
 
 
-def _starter(program: str) -> tuple[int, socket.socket]:
-    if program not in _starters:
+def _starter(program: str, tree: str | None) -> tuple[int, socket.socket]:
+    if (program, tree) not in _starters:
         mine, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        this = ["-P", __file__] if tree else ["-m", __name__]
         with its:
             process = subprocess.Popen(
-                [sys.executable, "-m", __name__, program, str(its.fileno())],
+                [sys.executable, *this, program, str(its.fileno())],
+                env=os.environ | ({"PYTHONPATH": tree} if tree else {}),
                 stdin=subprocess.DEVNULL,
                 pass_fds=[its.fileno()],
             )
-        _starters[program] = process.pid, mine
+        _starters[program, tree] = process.pid, mine
         atexit.register(process.wait)
         atexit.register(mine.close)  # the last to be registered comes first
-    return _starters[program]
+    return _starters[program, tree]
 
 
 def _serve(channel: socket.socket) -> list[str]:

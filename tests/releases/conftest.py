@@ -36,6 +36,8 @@ def code_of(request, tmp_path_factory):
                     checkout(release, directory)
             except NoHistoryError as error:
                 pytest.skip(str(error))
-        return Code(root, release.version, "" if release == PREVIOUS else PIDFD_OPEN)
+        if release == PREVIOUS:
+            return Code(root, release.version, may_fork=True)
+        return Code(root, release.version, PIDFD_OPEN)
 
     return extract

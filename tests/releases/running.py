@@ -11,6 +11,7 @@ from pathlib import Path
 
 import discoagent
 from discoagent.model.cluster_key import ClusterKey, write_new
+from tests.agent import preloaded
 from tests.agent.harness import NO_DOORS, Raw, own_loopback, scratch_directory
 from tests.processes import Running, clean_environment, isolated
 from tests.releases.known import ROOT
@@ -29,11 +30,15 @@ REJECTED = {
 
 @dataclass(frozen=True)
 class Code:
-    """A tree of the project. `prelude` is Python that runs before each of its commands."""
+    """A tree of the project. `prelude` is Python that runs before each of its commands.
+
+    With `may_fork`, its agents start by fork, which takes a tenth of the time.
+    """
 
     root: Path
     version: str
     prelude: str = ""
+    may_fork: bool = False
 
     @property
     def environment(self):
@@ -64,7 +69,18 @@ class Code:
         return self.run([*self.command("discoctl"), "--socket", host.socket, *words])
 
 
-TODAY = Code(ROOT, discoagent.__version__)
+TODAY = Code(ROOT, discoagent.__version__, may_fork=True)
+
+
+class _Agent(Running):
+    def __init__(self, code, flags):
+        self._code, self._flags = code, flags
+        super().__init__([*code.command("discoagent"), *flags], code.environment)
+
+    def _start(self, argv, environ, stdin):
+        if preloaded.in_use and self._code.may_fork:
+            return preloaded.Forked([*map(str, self._flags)], environ, tree=str(self._code.root))
+        return super()._start(argv, environ, stdin)
 
 
 class Host:
@@ -80,7 +96,7 @@ class Host:
     def start(self, code, *flags):
         flags = [*flags, *self._site.flags, "--node", self.node, "--bind", self.bind]
         flags += ["--socket", self.socket, "--state-dir", str(self.state)]
-        agent = Running([*code.command("discoagent"), *flags], code.environment)
+        agent = _Agent(code, flags)
         self.agent = self._site.enter_context(agent)
         self._site.logs.append((f"{self.node} of {code.root.name}", agent.lines))
         self.bind = agent.line(r"^ready .*bind=(\S+)")[1]
