@@ -11,11 +11,14 @@ from pathlib import Path
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
+from tests.machines.probes import usable_cores
+
 MARKS = ("doors", "lab", "mutants", "releases", "root")
 OWN_RUNS = ("doors", "lab", "mutants", "releases", "soak")  # the default run leaves these out
 # The clients of one of these files take most of two cores. Several files at once starve their own
 # clients, and the browsers of other tests.
 SERIAL = "tests/doors/xds/clients/"
+WAITING = re.compile(r"tests/lab/(?!test_service|test_installing)")  # files without systemd
 
 
 @functools.cache
@@ -53,7 +56,17 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 class Scheduler(LoadScopeScheduling):
-    """Treats the files below `SERIAL` as one unit of work."""
+    """Treats the files below `SERIAL` as one unit of work, and spreads the lab's load.
+
+    A host with systemd needs a whole core, while the other hosts mostly wait. So the workers beyond
+    the number of cores take those others first.
+    """
+
+    def _assign_work_unit(self, node):
+        if self.nodes.index(node) >= usable_cores():
+            scope = next(filter(WAITING.match, self.workqueue), next(iter(self.workqueue)))
+            self.workqueue.move_to_end(scope, last=False)
+        super()._assign_work_unit(node)
 
     def _split_scope(self, nodeid):
         return SERIAL if nodeid.startswith(SERIAL) else super()._split_scope(nodeid)

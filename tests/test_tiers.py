@@ -1,6 +1,7 @@
 """The quick run and the thorough one share the tests between them."""
 
 import os
+import re
 import subprocess
 import sys
 
@@ -28,6 +29,7 @@ def collected(*words):
     return {line for line in printed.splitlines() if line.startswith(FILES) and "::" in line}
 
 
+@pytest.mark.release_only
 def test_each_test_is_in_one_tier_and_a_named_file_runs_whole():
     quick, thorough = collected(), collected("-m", "thorough")
 
@@ -37,13 +39,38 @@ def test_each_test_is_in_one_tier_and_a_named_file_runs_whole():
     assert {it.partition("::")[0] for it in thorough} == {FILES[0], FILES[1]}
 
 
-def test_a_mark_that_its_file_does_not_name_stops_the_collection(tmp_path):
-    text = "from pytest import mark as m\n@m.thorough\ndef test_it(): ..."
+def run_file(tmp_path, text, *words):
     (tmp_path / "test_it.py").write_text(text)
     argv = [sys.executable, "-m", "pytest", "-p", "tests.tiers", "-p", "no:cacheprovider", tmp_path]
     environ = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+    return subprocess.run(
+        [*argv, *words], cwd=ROOT, env=environ, capture_output=True, text=True, check=False
+    )
 
-    ran = subprocess.run(argv, cwd=ROOT, env=environ, capture_output=True, text=True, check=False)
+
+def test_a_mark_that_its_file_does_not_name_stops_the_collection(tmp_path):
+    ran = run_file(tmp_path, "from pytest import mark as m\n@m.thorough\ndef test_it(): ...")
 
     assert ran.returncode == pytest.ExitCode.USAGE_ERROR
     assert "test_it.py::test_it: write `mark.thorough` in its file" in ran.stderr
+
+
+MARKED = """
+import pytest
+@pytest.mark.release_only
+def test_dear(): ...
+@pytest.mark.release_only("2")
+@pytest.mark.parametrize("size", [1, 2])
+def test_sizes(size): ...
+"""
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [((), ["dear", "sizes[1]", "sizes[2]"]), (["--landing"], ["sizes[1]"])],
+    ids=["release", "landing"],
+)
+def test_only_the_landing_run_leaves_out_dear_tests(tmp_path, words, expected):
+    ran = run_file(tmp_path, MARKED, "--collect-only", "-q", *words)
+
+    assert re.findall(r"::test_(\S+)", ran.stdout) == expected

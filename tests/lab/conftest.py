@@ -21,22 +21,28 @@ LONGEST = (
     "test_whole.py",
     "test_service_upgrade.py",
     "test_service_units.py",
+    "test_service_package_runtime.py",
+    "test_service_turns.py",
+    "test_service_theft.py",
 )
+
+
+def _boots(path: Path) -> bool:
+    return path.name.startswith("test_service")
 
 
 @pytest.fixture(autouse=True)
 def lab_can_be_made(request: pytest.FixtureRequest) -> None:
     """Skip the test where the machine has no labs, or no systemd for those that boot it."""
-    boots = request.node.path.name.startswith("test_service")
-    if lacking := netlab.missing() + (booted.missing() if boots else []):
+    if lacking := netlab.missing() + (booted.missing() if _boots(request.node.path) else []):
         pytest.skip(f"missing: {', '.join(lacking)}")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Let a lab test take longer than any of its deadlines; begin with the longest."""
+    """Let a lab test take longer than any of its deadlines; begin with the longest and busiest."""
     places = {HERE / name: place for place, name in enumerate(LONGEST)}
-    items.sort(key=lambda item: places.get(item.path, len(places)))
+    items.sort(key=lambda it: (places.get(it.path, len(places)), not _boots(it.path)))
     for item in items:
         if item.path.parent == HERE and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(3 * DEADLINE))

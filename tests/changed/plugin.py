@@ -1,0 +1,110 @@
+"""A pytest plugin: `--changed` runs a few tests for the files that differ from `HEAD`.
+
+A changed test file runs whole. A source file has its tests in `table.txt`: see `record.py`.
+Any other file gets the quick tests of its folder, and so does one whose tests are all gone.
+"""
+
+import functools
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.house.project import ROOT
+from tests.tiers import deselect, has_quick_tests, is_thorough
+
+TABLE = "tests/changed/table.txt"
+WHOLE, QUICK = "<whole>", "<quick>"  # in place of the names of a file's tests
+
+
+def changed_files(root):
+    """Return the files that differ from `HEAD`, and the new ones."""
+    found = []
+    for words in (
+        "diff --name-only --no-renames --relative HEAD",
+        "ls-files -o --exclude-standard",
+    ):
+        try:
+            done = subprocess.run(["git", *words.split(), "-z"], cwd=root, capture_output=True)  # noqa: PLW1510
+        except FileNotFoundError:
+            raise pytest.UsageError("--changed needs git, which is not installed") from None
+        if done.returncode:
+            cause = done.stderr.decode(errors="replace").partition("\n")[0]
+            raise pytest.UsageError(f"--changed needs a git clone: {cause}")
+        found += filter(None, done.stdout.decode(errors="surrogateescape").split("\0"))
+    return found
+
+
+def read_table(root):
+    """Return the tests of each source file, as `FILE` or `FILE::FUNCTION`."""
+    table, tests = {}, []
+    for line in (root / TABLE).read_text(encoding="utf-8").splitlines():
+        if line.startswith(" "):
+            tests.append(line.strip())
+        else:
+            tests = table.setdefault(line, [])
+    return table
+
+
+def selection(root, files):
+    """Return the names of the tests to run for these files, by their test file."""
+    table, selected = read_table(root), {}
+    for file in files:
+        recorded = [it.partition("::")[::2] for it in table.get(file, ())]
+        tests = [(path, name or WHOLE) for path, name in recorded if _exists(root / path, name)]
+        if not tests and Path(file).full_match("tests/**/test_*.py"):
+            tests = [(file, WHOLE)] * (root / file).exists()
+        elif not tests:
+            tests = [(str(it.relative_to(root)), QUICK) for it in _of_folder(root, file)]
+        for path, name in tests:
+            selected.setdefault(root / path, set()).add(name)
+    return selected
+
+
+def _exists(path, function):
+    if not path.exists():
+        return False
+    return not function or re.search(rf"\b{function}\b", path.read_text(encoding="utf-8"))
+
+
+def _of_folder(root, file):
+    """Return the test files of the nearest folder that has quick tests for this file."""
+    first, *rest = Path(file).parts
+    is_code = first in ("discoagent", "tests")
+    for folder in Path(*rest).parents if is_code else (first, "house"):
+        if found := sorted(filter(has_quick_tests, (root / "tests" / folder).glob("test_*.py"))):
+            return found
+    return []
+
+
+@functools.cache
+def selected():
+    return selection(ROOT, changed_files(ROOT))
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--changed", action="store_true", help="a few tests for the files that differ from HEAD"
+    )
+
+
+def pytest_configure(config):
+    if not config.option.changed:
+        return
+    if config.args_source is pytest.Config.ArgsSource.ARGS:
+        raise pytest.UsageError("--changed chooses the files itself: name none")
+    if not selected():
+        pytest.exit("no file with tests differs from HEAD", pytest.ExitCode.OK)
+    config.args = sorted(map(str, selected()))
+    config.args_source = pytest.Config.ArgsSource.ARGS
+
+
+def pytest_collection_modifyitems(config, items):
+    def is_wanted(item):
+        names = selected()[item.path]
+        function = item.nodeid.split("::")[1].partition("[")[0]
+        return bool(names & {WHOLE, function}) or (QUICK in names and not is_thorough(item))
+
+    if config.option.changed:
+        deselect(config, items, lambda it: not is_wanted(it))

@@ -1,0 +1,114 @@
+"""`python -m tests.changed.record` writes `table.txt`, the tests that `pytest --changed` runs.
+
+It runs the quick and the slow tests of the landing run, and records the lines that each executes,
+also in child processes. Then it chooses for each source file the tests that reach most of its lines
+in the least time.
+"""
+
+import marshal
+import os
+import pickle
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections import Counter, defaultdict
+from pathlib import Path
+
+import pytest
+
+from tests.changed import tracer
+from tests.changed.plugin import TABLE
+from tests.changed.recorder import DIRECTORY, Trace
+from tests.house.project import ROOT, python_files, shown
+
+# Times are those of the recording, whose workers share the cores. Alone, a test takes about half.
+BUDGET_SECONDS = 3.0  # for one source file
+WHOLE_FILE_SECONDS = 0.6  # a cheaper test file runs whole: it asserts more than its lines show
+IMPORT_SECONDS = 0.15  # of a test file
+TESTS_MAX = 8
+REPEAT_WORTH = 0.1  # of a line that a further test reaches, which may assert something else
+
+
+def record(sources, directory, *arguments):
+    """Run pytest. Return the tests by name, and the offsets of each source file's lines."""
+    layout, size = {}, 0
+    for path in sources:
+        length = len(path.read_bytes().splitlines()) + 1
+        layout[str(path)], size = (size, length), size + length
+    (directory / tracer.LAYOUT).write_bytes(marshal.dumps(layout))
+    (directory / "empty").write_bytes(bytes(size))
+    shutil.copy(tracer.__file__, directory / "sitecustomize.py")
+    argv = [sys.executable, "-m", "pytest", "-q", "-p", "tests.changed.recorder", *arguments]
+    variables = {DIRECTORY: str(directory), "PYTHONPATH": str(directory)}
+    code = subprocess.run(argv, cwd=ROOT, env=os.environ | variables, check=False).returncode
+    if code not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):  # those are left out
+        sys.exit("the tests have not run to their end, so the table stays as it is")
+    tests = {}
+    for path in directory.glob("*.tests"):
+        tests |= pickle.loads(path.read_bytes())
+    return tests, {Path(path): range(at, at + length) for path, (at, length) in layout.items()}
+
+
+def candidates(tests):
+    """Return the cheap files, and the functions of the others with their file's longest setup."""
+    files = defaultdict(Trace)
+    for name, test in tests.items():
+        files[name.partition("::")[0]].add(test)
+    found = {name: it for name, it in files.items() if it.seconds <= WHOLE_FILE_SECONDS}
+    for name, test in tests.items():
+        if (file := name.partition("::")[0]) not in found:
+            found[name] = Trace(
+                test.seconds - test.setup_seconds, files[file].setup_seconds, test.lines
+            )
+    return found
+
+
+def choose(source, lines, tests):
+    """Return the names of the best tests for a source file with these lines.
+
+    The test file that is named after the source counts double, because it asserts the most.
+    """
+    namesake = f"tests/{source.parent.relative_to('discoagent') / f'test_{source.name}'}"
+    reach = {name: common for name, it in tests.items() if (common := it.lines & lines)}
+    chosen, files, reached, left = [], set(), Counter(), BUDGET_SECONDS
+
+    def cost(name):
+        test, is_loaded = tests[name], name.partition("::")[0] in files
+        return test.seconds + (0.01 if is_loaded else IMPORT_SECONDS + test.setup_seconds)
+
+    def worth(name):
+        gain = sum(REPEAT_WORTH ** reached[it] for it in reach[name]) / cost(name)
+        return 2 * gain if name.startswith(namesake) else gain
+
+    while len(chosen) < TESTS_MAX:
+        fitting = [it for it in reach if it not in chosen and (not chosen or cost(it) <= left)]
+        if not fitting:
+            break
+        best = max(sorted(fitting), key=worth)
+        left -= cost(best)
+        chosen.append(best)
+        files.add(best.partition("::")[0])
+        reached.update(reach[best])
+    return sorted(chosen)
+
+
+def table(tests, offsets):
+    """Return the text of the table."""
+    lines, units = [], candidates(tests)
+    for path, own in offsets.items():
+        if chosen := choose(Path(shown(path)), set(own), units):
+            lines += [shown(path), *(f" {it}" for it in chosen)]
+    return "".join(f"{it}\n" for it in lines)
+
+
+def main():
+    with tempfile.TemporaryDirectory() as directory:
+        tests, offsets = record(python_files("discoagent"), Path(directory), "--landing", "tests")
+    if not tests:
+        sys.exit("no test has passed, so the table stays as it is")
+    (ROOT / TABLE).write_text(table(tests, offsets), encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,128 @@
+"""`pytest --changed`: which files differ, which tests they get, and how the table is made."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from discoagent.model import duration
+from tests.changed import record, tracer
+from tests.changed.plugin import QUICK, TABLE, WHOLE, changed_files, selection
+from tests.changed.recorder import Trace
+
+TREE = {
+    TABLE: """\
+discoagent/a/known.py
+ tests/a/test_quick.py
+ tests/a/test_slow.py::test_one
+ tests/a/test_slow.py::test_gone
+discoagent/a/stale.py
+ tests/a/test_gone.py
+ tests/a/test_slow.py::test_on
+""",
+    "tests/a/test_quick.py": "",
+    "tests/a/test_slow.py": "pytestmark = pytest.mark.thorough\ndef test_one(): ...",
+    "tests/examples/test_it.py": "",
+    "tests/house/test_it.py": "",
+}
+OF_THE_FOLDER = {"a/test_quick.py": {QUICK}}
+
+
+@pytest.fixture
+def root(tmp_path):
+    for name, text in TREE.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("file", "expected"),
+    [
+        ("discoagent/a/known.py", {"a/test_quick.py": {WHOLE}, "a/test_slow.py": {"test_one"}}),
+        ("discoagent/a/stale.py", OF_THE_FOLDER),
+        ("discoagent/a/new/page.js", OF_THE_FOLDER),
+        ("tests/a/helper.py", OF_THE_FOLDER),
+        ("tests/a/test_slow.py", {"a/test_slow.py": {WHOLE}}),
+        ("tests/a/test_deleted.py", {}),
+        ("examples/web.py", {"examples/test_it.py": {QUICK}}),
+        ("README.md", {"house/test_it.py": {QUICK}}),
+    ],
+)
+def test_the_tests_of_a_file(root, file, expected):
+    assert selection(root, [file]) == {root / "tests" / it: expected[it] for it in expected}
+
+
+@pytest.mark.thorough
+def test_the_files_that_differ(root, monkeypatch):
+    def git(*words):
+        identity = ["-c", "user.name=test", "-c", "user.email=test@example.test"]
+        subprocess.run(["git", *identity, *words], cwd=root, check=True, capture_output=True)
+
+    monkeypatch.setenv("GIT_CEILING_DIRECTORIES", str(root.parent))
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
+    with pytest.raises(pytest.UsageError, match=r"--changed needs (a )?git"):
+        changed_files(root)
+    if not shutil.which("git"):
+        pytest.skip("missing: git")
+    (root / ".gitignore").write_text("ignored")
+    for words in (["init"], ["add", "."], ["commit", "-m", "first"]):
+        git(*words)
+    assert changed_files(root) == []
+
+    git("mv", "tests/a/test_quick.py", "tests/a/test_moved.py")
+    for name in ("tests/a/test_slow.py", "né w.py", "ignored"):
+        (root / name).write_text("changed")
+
+    assert {Path(it).stem for it in changed_files(root)} == {
+        *("test_quick", "test_moved", "test_slow", "né w")
+    }
+
+
+def test_the_choice_prefers_cheap_tests_and_keeps_its_budget():
+    tests = {
+        "tests/test_cheap.py::test_a": Trace(0.01, 0.0, {1, 2}),
+        "tests/test_cheap.py::test_b": Trace(0.01, 0.0, {9}),
+        "tests/test_dear.py::test_rest": Trace(1.0, 0.0, {3}),
+        "tests/test_dear.py::test_all": Trace(2 * record.BUDGET_SECONDS, 0.0, {1, 2, 3, 4}),
+        "tests/test_other.py::test_it": Trace(0.01, 0.0, {9}),
+    }
+
+    def chosen(*lines):
+        return record.choose(Path("discoagent/it.py"), set(lines), record.candidates(tests))
+
+    assert chosen(1, 2, 3, 4) == ["tests/test_cheap.py", "tests/test_dear.py::test_rest"]
+    assert chosen(4) == ["tests/test_dear.py::test_all"]
+    assert chosen(5) == []
+
+
+KILLED = """
+import subprocess, sys
+from discoagent.model.duration import parse
+
+def test_here(): parse("1s")
+def test_again(): parse("1s")
+def test_nothing(): pass
+def test_failing(): parse("nonsense")
+def test_killed_child():
+    code = "import os, discoagent.model.duration as it; it.parse('1s'); os.kill(os.getpid(), 9)"
+    subprocess.run([sys.executable, "-c", code])
+"""
+
+
+@pytest.mark.thorough
+def test_the_record_has_the_lines_of_each_test_and_of_its_children(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTEST_ADDOPTS", "")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.delenv(tracer.VARIABLE, raising=False)  # this test may itself be recorded
+    (tmp_path / "test_it.py").write_text(KILLED)
+
+    tests, _ = record.record([Path(duration.__file__)], tmp_path, tmp_path / "test_it.py")
+
+    lines = {name.partition("::")[2]: it.lines for name, it in tests.items()}
+    assert lines.pop("test_nothing") == set()
+    assert lines == dict.fromkeys(
+        ("test_here", "test_again", "test_killed_child"), lines["test_here"]
+    )
+    assert lines["test_here"]
