@@ -96,6 +96,7 @@ def test_the_weights_of_a_template(weights, most, written):
     assert [weight for _, weight in weighted(instances(*weights), most)] == written
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("way", ["library", "http"])
 def test_a_canary_gets_its_share(agent, way):
     with ExitStack() as stack:

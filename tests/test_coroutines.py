@@ -58,6 +58,7 @@ FAILURES = {
 }
 
 
+@pytest.mark.release_only
 def test_a_coroutine_that_fails_hangs_or_never_runs_fails_the_run(tmp_path):
     file, report = tmp_path / "test_it.py", tmp_path / "report.xml"
     file.write_text(TESTS)

@@ -77,6 +77,7 @@ def test_what_the_test_causes_is_no_fault():
         assert agent.stop(signal.SIGUSR2) == 7
 
 
+@pytest.mark.release_only
 def test_a_shared_agent_fails_the_test_that_has_caused_it(tmp_path):
     (tmp_path / "test_it.py").write_text(TESTS)
     options = ["-p", "tests.crashes", "-p", "no:cacheprovider", "-rfE", "--tb=no", str(tmp_path)]

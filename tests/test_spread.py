@@ -150,6 +150,7 @@ def case(name, outcomes, draw, marks=(), **options):
     return pytest.param(partial(draw, **options), outcomes, id=name, marks=marks)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("draw", "outcomes"),
     [

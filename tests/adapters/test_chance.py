@@ -71,6 +71,7 @@ def lost_shares(world, calls):
             yield f"after: i{port} gets {fmean(ours):.0%}, at random {fmean(theirs):.0%}"
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("seeds", [range(1), in_soak(range(1, 60))], ids=str)
 @pytest.mark.parametrize("callers", CALLERS)
 @pytest.mark.parametrize("sickness", SICKNESSES)
@@ -97,6 +98,7 @@ def test_worlds_that_are_seldom_generated(name):
         assert not list(faults(RARE[name]._replace(seed=seed))), seed
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("callers", [*CALLERS, 200])
 def test_callers_near_the_capacity_do_not_stampede(callers):
     busy = {"rate": 194, "seconds": 0.05, "load": 0.98, "is_steady": False}

@@ -108,6 +108,7 @@ def deployment():
         yield Deployment(cluster, stack)
 
 
+@pytest.mark.release_only
 def test_a_rolling_restart(deployment):
     with deployment.traffic() as go_on:
         for server in deployment.servers:
@@ -163,6 +164,7 @@ def test_servers_that_are_killed_within_a_request(deployment):
                     server.line("got GET")
 
 
+@pytest.mark.release_only
 def test_restarts_of_either_agent(deployment):
     with deployment.traffic() as go_on:
         for node, number in itertools.product(

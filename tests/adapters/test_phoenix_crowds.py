@@ -67,6 +67,7 @@ class Tab:
             await asyncio.sleep(next(pauses, REJOIN_AFTER[-1]))
 
 
+@pytest.mark.release_only
 def test_a_crowd_behind_one_thread_gets_its_replies_with_few_wasted_calls(caplog):
     tabs, rooms, calls = 500, 3, Counter()
 

@@ -57,6 +57,7 @@ async def frames_by_pass(browser, count, event):
     return [it for it in counts if it]
 
 
+@pytest.mark.release_only
 async def test_a_thousand_topics_need_few_passes():
     async with serving(1_000) as (cluster, _, browser):
         await asyncio.to_thread(cluster["a"].stop, signal.SIGKILL)

@@ -83,6 +83,7 @@ async def test_the_timer_pushes_each_batch_without_another_turn():
         await until(lambda: not replica.unpushed)
 
 
+@pytest.mark.release_only
 def test_a_join_arrives_after_the_pause(cluster):
     began = time.monotonic()
     mark(cluster, "b", "begins-the-pause")
@@ -193,6 +194,7 @@ def test_a_kill_loses_no_acknowledged_change_and_causes_no_false_removal():
         assert changes == [("added", it) for it in ("of-a", "of-b", "meanwhile")]
 
 
+@pytest.mark.release_only
 def test_the_shipped_constants_save_messages_and_cause_no_repair():
     with Cluster(*"abcd", settings=NO_CLIENT_AWAITED) as cluster:
         ask(cluster["a"], "converged", wait_ms=WAIT_MS)

@@ -113,6 +113,7 @@ def test_ids_in_the_whole_cluster(cluster: Cluster) -> None:
         a.ask("deregister", id="one")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("total", [2_000, pytest.param(10_000, marks=pytest.mark.soak)])
 def test_thousands_reach_all_agents(cluster: Cluster, total: int) -> None:
     """And an agent that joins then is ready only once it has them all."""

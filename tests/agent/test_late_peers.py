@@ -34,6 +34,7 @@ def end_all(cluster: Cluster) -> None:
         cluster[node].kill()
 
 
+@pytest.mark.release_only
 def test_late_agents_are_no_event() -> None:
     """Their hosts refuse, so they live; a watcher at the first to start sees nothing."""
     with (
@@ -56,6 +57,7 @@ def test_late_agents_are_no_event() -> None:
         assert told(seen.until("added", "over")) == []
 
 
+@pytest.mark.release_only
 def test_a_late_agent_is_awaited_over_a_second_restart() -> None:
     """The first agent stores it among its last peers, although it has met only the other one."""
     with (
@@ -81,6 +83,7 @@ def test_a_late_agent_is_awaited_over_a_second_restart() -> None:
         assert {event.kind for event in seen.events} == {"added"}
 
 
+@pytest.mark.release_only
 def test_agents_that_never_start_are_awaited_no_longer_than_the_grace() -> None:
     """Their entries are removed with an unknown cause."""
     with (

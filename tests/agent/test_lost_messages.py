@@ -93,6 +93,7 @@ def test_a_heartbeat_shows_a_lost_delta(cluster: Cluster) -> None:
         assert sync_requests(a) > before
 
 
+@pytest.mark.release_only
 def test_without_any_heartbeat(cluster: Cluster) -> None:
     """Its peers get answers to their questions, so the silent node is not taken for dead, and its
     changes arrive.

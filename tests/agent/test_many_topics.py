@@ -31,6 +31,7 @@ async def in_batches(begin, streams):
     return streams
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("count", [10_500, in_soak(len(TOPICS))])
 async def test_each_topic_has_a_watch_and_a_listener(count):
     topics = TOPICS[:count]

@@ -73,6 +73,7 @@ def disco(agent):
         yield disco
 
 
+@pytest.mark.release_only
 def test_the_first_event_opens_an_ordinary_watch(raw, disco):
     disco.track("occupied", "ann")
     stream = Multiplexed(raw, "watch")

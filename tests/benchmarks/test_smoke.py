@@ -133,6 +133,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
 IN_CI = {"memory", "peers", "scale"}
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("name", [it if it in IN_CI else in_soak(it) for it in TINY])
 def test_a_benchmark_prints_its_figures(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Every figure is printed, and each with a goal has its result."""
@@ -145,6 +146,7 @@ def test_a_benchmark_prints_its_figures(name: str, capsys: pytest.CaptureFixture
     assert all(line.endswith(("met", "MISSED", " -")) for line in printed[3:])
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("case", [it if it == "steady" else in_soak(it) for it in web_host.CASES])
 def test_the_benchmark_of_a_web_host(case: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Each case verifies its own lists. No goal may name a figure that is not measured."""
@@ -163,6 +165,7 @@ def test_the_benchmark_of_cells(capsys: pytest.CaptureFixture[str]) -> None:
         assert figure in printed
 
 
+@pytest.mark.release_only
 def test_the_benchmark_of_ageing(capsys: pytest.CaptureFixture[str]) -> None:
     """It fails by itself if a change or a new host does not reach the agent or its doors."""
     ageing.main(ageing.Life(peers=3, changes=20, ages=2, waves=1, hosts=3, users=1, rest=0.1))

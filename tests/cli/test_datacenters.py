@@ -242,6 +242,7 @@ def test_wait_for_a_node_of_west(sites, say):
     assert say("wait db --dc west --node other --gone").code == 0
 
 
+@pytest.mark.release_only
 def test_the_agent_restarts(own_sites):
     """Meanwhile the last answers stay apart; afterwards watches have only what has changed."""
     sites = own_sites(hide_after="1h")

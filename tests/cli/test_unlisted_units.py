@@ -1,11 +1,13 @@
 """`doctor` beside a `systemctl` that hangs or fails. The lab has the tests with a real one."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from discoagent.cli import unlisted_units
 from discoagent.system import unit_jobs
+from discoagent.system.unit_jobs import UnitState
 from tests.waiting import DEADLINE
 
 
@@ -42,3 +44,21 @@ def test_a_user_who_cannot_ask_systemd_gets_no_warning(systemctl, monkeypatch):
     systemctl("echo 'Failed to connect to bus' >&2; exit 1")
 
     assert unlisted_units.examine_units(None) == []
+
+
+def test_a_failed_registration_is_named_once_the_agent_is_ready(systemctl, monkeypatch):
+    def states(units):
+        running, failed = UnitState("running", 7, False), UnitState("failed", 0, False)
+        return {it: failed if it.startswith("discoagent-register@") else running for it in units}
+
+    monkeypatch.setattr(unit_jobs, "states", states)
+    monkeypatch.setattr(unlisted_units, "CONFIRM_SECONDS", 0.0)
+    status = {"node": "a", "ready": False, "state_unread": False}
+    disco = SimpleNamespace(status=lambda: status, list=lambda **_: [])
+    assert unlisted_units.examine_units(disco) == []
+
+    status["ready"] = True
+
+    _, _, web = unlisted_units.examine_units(disco)
+    assert web.text == "web.service runs, but has no instance"
+    assert "-u discoagent-register@web`, check /etc/discoagent/units/web.env" in web.advice

@@ -44,6 +44,7 @@ def test_removing_missing_metas_takes_linear_work():
     assert lines_to_remove(1_000) < 11 * lines_to_remove(100)
 
 
+@pytest.mark.release_only
 def test_the_metas_of_a_killed_process_have_their_cause(agent):
     waits = [sys.executable, "-c", "input()"]
     with subprocess.Popen(waits, stdin=subprocess.PIPE) as owner, agent.raw() as asker:

@@ -202,6 +202,7 @@ def test_a_node_that_dies_or_leaves_takes_its_metas_along() -> None:
         assert replay.shown == {"alice": [mine.meta]}
 
 
+@pytest.mark.release_only
 def test_a_newcomer_sees_all_metas_and_a_returning_node_restores_its_own() -> None:
     """The very same ones, with their refs: none was tracked again."""
     with Cluster("a", settings=NO_GRACE) as cluster, client(cluster, "a") as here:

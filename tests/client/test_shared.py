@@ -138,6 +138,7 @@ def test_the_server_of_a_fork(master, worker, found):
         assert (family.code(), family.lines) == (0, [found])
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("method", "master", "worker", "found"),
     [

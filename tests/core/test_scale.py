@@ -64,6 +64,7 @@ class Newcomer:
             self.replica.tick(self.now)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("what", ["welcome", "hellos", "heartbeats", "silence"])
 def test_each_costs_as_much_among_many(what: str) -> None:
     """Among four times as many, four times as much in all."""

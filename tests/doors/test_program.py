@@ -1,20 +1,25 @@
 """The programs of the doors: configuration, exit codes, access, and as children of the agent."""
 
+import asyncio
 import signal
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from http.client import HTTPException
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from discoagent.doors import program as door_program
+from discoagent.system.systemd import Manager
 from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.notified import Listener
 from tests.doors.door import Host, HttpDoor, ask
 from tests.processes import CHECK_CONFIG, Running, agent, isolated
-from tests.waiting import DEADLINE, wait_until
+from tests.waiting import DEADLINE, until, wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -37,6 +42,7 @@ def test_without_its_extra() -> None:
     assert text.startswith("discoagent-http: aiohttp is missing: run ")
 
 
+@pytest.mark.release_only
 def test_the_agent_and_discoctl_need_no_extra() -> None:
     """They run where none is installed, and so import none."""
     extras = "import sys; sys.modules |= dict.fromkeys(['aiohttp', 'dns', 'jinja2'])\n"
@@ -216,3 +222,18 @@ def doors_of(socket: str) -> list[int]:
         if b"discoagent.doors.http" in words and socket.encode() in words:
             found.append(int(path.parent.name))
     return found
+
+
+async def test_a_door_without_its_agent_lets_the_host_finish_booting(tmp_path, monkeypatch):
+    monkeypatch.setattr(door_program, "AGENT_SECONDS", 0.0)
+    follower = SimpleNamespace(synced=False, hindrance="it is away")
+    with (
+        closing(Listener(str(tmp_path / "notify"))) as systemd,
+        closing(Manager({"NOTIFY_SOCKET": systemd.path})) as manager,
+    ):
+        attending = asyncio.create_task(door_program._attend(follower, manager, "127.0.0.1:1"))
+        heard = await until(systemd.heard)
+        attending.cancel()
+
+    assert "READY=1" in heard[0]
+    assert "waiting for the agent" in heard[0]

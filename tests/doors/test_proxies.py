@@ -149,6 +149,7 @@ def test_haproxy_by_template(host: ProgramHost) -> None:
             wait_until(lambda: host.get(8001) == f"{BACKENDS[0]}:8080")
 
 
+@pytest.mark.release_only
 def test_haproxy_follows_a_drain_while_another_service_is_empty(host: ProgramHost) -> None:
     """Without retries or checks, each request to the stopped server would fail."""
     source, out, pid = (host.directory / f"two.{it}" for it in ("j2", "cfg", "pid"))
@@ -328,6 +329,7 @@ def counted(host: ProgramHost, port: int, calls: int, failing: Sequence[str] = (
     return host.inside(lambda: Counter(get(port, "/" + "/".join(failing)) for _ in range(calls)))
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("example", "unit"),
     [
@@ -362,6 +364,7 @@ def test_a_canary_gets_its_share(host: ProgramHost, example: str, unit: int) -> 
     assert 8 <= found[canary] <= 12
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("example", ["haproxy.cfg.j2", "haproxy-dns.cfg"])
 def test_errors_take_out_one_server_but_not_most(host: ProgramHost, example: str) -> None:
     """Without a server, haproxy itself would answer with 503."""

@@ -99,6 +99,7 @@ def agrees(counts, shares):
     )
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(900)
 def test_each_consumer_delivers_what_traffic_list_prints(host):
     """Each step changes the shares, so that no consumer passes with the previous step's list."""

@@ -176,6 +176,7 @@ def test_in_a_shared_job_only_an_agent_that_reports_it_is_alone(tmp_path):
     check_cases(tmp_path, "AgentAlone", cases, agents_job="east")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("honored", [True, False], ids=["labels", "labels-not-honored"])
 def test_node_down_names_the_smaller_side_even_without_the_job_of_agents(tmp_path, honored):
     survivor = {"a": View("ab", down="cde")}

@@ -68,6 +68,7 @@ def test_a_shell_service_is_listed_as_long_as_it_runs(environ: dict[str, str]) -
             assert running.code() == 128 + signal.SIGTERM
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("shell", ["sh", "bash"])
 def test_a_container_ends_with_the_code_of_its_command(environ: dict[str, str], shell: str) -> None:
     """The exit code is the command's, whether the shell or the command ends first."""

@@ -116,6 +116,7 @@ def shows(page, users: str) -> None:
     expect(page.locator("body")).to_have_text(users)
 
 
+@pytest.mark.release_only
 def test_a_user_leaves_with_the_last_tab(servers, tab) -> None:
     a, b = servers
     alice, first, second = tab(a, "alice"), tab(b, "bob"), tab(b, "bob")
@@ -158,6 +159,7 @@ def test_two_hosts_exchange_messages_in_node(cluster, servers, node_environment)
     assert heard == [said] * 3
 
 
+@pytest.mark.release_only
 def test_a_killed_server_takes_its_users_along(cluster, servers, tab) -> None:
     with Server(cluster["b"].socket) as doomed:
         alice = tab(servers[0], "alice")
@@ -170,6 +172,7 @@ def test_a_killed_server_takes_its_users_along(cluster, servers, tab) -> None:
         shows(alice, "alice:a carol:b")
 
 
+@pytest.mark.release_only
 def test_a_lost_host_takes_its_users_along(tab) -> None:
     """Its network is cut, and both sides go on. The servers stay on loopback, for the browser."""
     if lacking := netlab.missing():
@@ -190,6 +193,7 @@ def test_a_lost_host_takes_its_users_along(tab) -> None:
                 shows(page, "alice:h1 bob:h2")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["stopped", "killed"])
 def test_a_restart_of_an_agent_shows_nothing(tab, number) -> None:
     """Neither on its own host nor on the other. Later joins on both show that nothing is late."""
@@ -236,6 +240,7 @@ def lists(page, *rows: str) -> None:
     expect(page.get_by_role("listitem")).to_have_text(list(rows), use_inner_text=True)
 
 
+@pytest.mark.release_only
 def test_a_user_is_away_when_all_tabs_are(browser, servers) -> None:
     a, b = servers
     with visits(browser, (a, "alice"), (a, "bob"), (b, "bob")) as (alice, first, second):
@@ -245,6 +250,7 @@ def test_a_user_is_away_when_all_tabs_are(browser, servers) -> None:
         lists(alice, "A alice you 1 tab on a Online", "B bob 2 tabs on a and b Away")
 
 
+@pytest.mark.release_only
 def test_a_reload_is_no_leave(browser, cluster, servers) -> None:
     with (
         Server(cluster["a"].socket, grace=2 * DEADLINE) as server,
@@ -312,6 +318,7 @@ def test_a_chat_across_two_hosts_stays_text(browser, servers) -> None:
             expect(page.get_by_label("Your message")).to_have_value("")
 
 
+@pytest.mark.release_only
 def test_the_page_shows_where_messages_may_be_missing(browser) -> None:
     with (
         Cluster("a") as cluster,
@@ -369,6 +376,7 @@ def test_a_message_to_a_hung_server_returns_to_its_field(browser, cluster) -> No
         expect(page.get_by_role("status")).to_contain_text("here")
 
 
+@pytest.mark.release_only
 def test_the_page_returns_with_its_server(browser, cluster) -> None:
     """It shows no stale list meanwhile, keeps what it cannot send, and is still away after."""
     with browser.new_page() as page:
@@ -387,6 +395,7 @@ def test_the_page_returns_with_its_server(browser, cluster) -> None:
             logs(page, GAP, "guest anyone?")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_accessibility(browser, servers, scheme) -> None:
     """axe finds nothing, and a long name or word fits on a phone."""
@@ -414,6 +423,7 @@ def descendants(pid: int) -> list[int]:
     return [it for child in children for it in (child, *descendants(child))]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("ctrl_c", [True, False], ids=["Ctrl-C", "SIGTERM"])
 def test_the_command_leaves_nothing_behind(browser, ctrl_c) -> None:
     """It serves one room at two addresses, and ends in silence although tabs are open."""

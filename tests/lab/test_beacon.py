@@ -103,6 +103,7 @@ def test_init_and_the_manual_s_firewall_and_a_restart():
         assert ({**lan.changes(begin), "h2": None}, lan.warnings()) == ({"h2": None}, [])
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(("size", "seconds"), [(6, 12), in_soak(24, 120)])
 def test_islands_merge_and_then_say_little(size, seconds):
     with Lan(size) as lan:

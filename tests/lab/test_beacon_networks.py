@@ -132,6 +132,7 @@ def test_a_link_local_address_yields_to_dhcp_while_there_is_no_peer():
         lan.wait_until_on(LAN)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("cause", ["a newcomer has none", "the peer has moved"])
 def test_a_cluster_leaves_its_link_local_addresses(cause):
     """The last host must follow without a report, because a peer that has moved vouches for it."""
@@ -165,6 +166,7 @@ def test_a_host_outside_the_network_of_the_others_is_told_so():
         assert [lan.changes_of(it) for it in (1, 2)] == [[], []]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("default_route", "agents"),
     [
@@ -237,6 +239,7 @@ def test_a_long_outage_of_the_lan_moves_no_host_to_the_storage_network():
         assert [lan.changes_of(it) for it in lan.lab.hosts] == [[], [], []]
 
 
+@pytest.mark.release_only
 def test_an_upgrade_moves_no_node_and_the_releases_form_one_cluster(old):
     """As after a race of beacons, the first host is in another network than its peer."""
     with Networks(2) as lan:

@@ -101,6 +101,7 @@ def test_the_life_of_a_container(engine, host):
     host.shows()
 
 
+@pytest.mark.release_only
 def test_restarts_are_no_events(engine, host):
     engine.run("changed", *WEB)
     engine.run("still", *WEB, *HEALTH, "--health-retries", "1000")  # a restart may cut a probe off
@@ -174,6 +175,7 @@ def test_settings_are_not_trusted(engine, host):
     assert not marker.exists()
 
 
+@pytest.mark.release_only
 def test_ports_and_labels(engine, host):
     engine.run("random", *WEB, "-p", "80", "-l", "SERVICE_CHECK_HTTP=/index.html")
     engine.run("six", *WEB, "-p", "[::]:8081:80")

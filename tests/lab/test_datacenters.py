@@ -175,6 +175,7 @@ def lags(sites, gateways):
         sites.lab.delay(host.number, 0)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("fault", "node"),
     [(ends, "g1"), (stops, "g2"), (loses_the_wan, "g1"), (loses_its_mesh, "g2"), (lags, "g1")],
@@ -211,6 +212,7 @@ def test_the_agents_of_owners_and_watchers_restart(sites):
         changes.go_on(WARM_UP)
 
 
+@pytest.mark.release_only
 def test_a_host_dies(sites):
     """In west a gateway stops just before it would have told so, and later finds old heartbeats."""
     bounds = {"north": PROMISED, "west": 2 * PROMISED}

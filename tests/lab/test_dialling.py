@@ -27,6 +27,7 @@ def demand_dialled(cluster: Cluster, host: int, lost: list[int]) -> None:
     assert dials.total() <= DIALS_MAX * seconds
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize(
     "beyond_a_router",

@@ -67,6 +67,7 @@ def test_healthy_hosts() -> None:
             assert (code, {row["state"] for row in rows}) == (0, {"ok"}), rows
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("ports", "named"),
     [((PORT, PORT + 1), "at its port"), ((PORT + 1,), "at the port after its port")],

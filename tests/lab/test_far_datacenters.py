@@ -59,6 +59,7 @@ def beside_a_fresh_view(sites, *reads):
     return [it.result() for it in futures]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     "link",
     [
@@ -126,6 +127,7 @@ def test_a_far_datacenter(rtt_ms):
         until(lambda: any(OTHER_KEY in it for it in gateway.said()), "the key to be named")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     "old",
     [EAST_GATEWAYS, in_soak(WEST_GATEWAYS), in_soak((READER,)), in_soak((1, 4))],

@@ -89,6 +89,7 @@ def changing(host, bits_per_second):
             registering.result()
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("rtt", [2.0, pytest.param(1.2, marks=pytest.mark.soak)])
 def test_the_round_trip_of_a_far_peer_is_named(rtt):
     with pair() as (cluster, relay):

@@ -166,6 +166,7 @@ def test_ten_crashes_across_a_far_link_cause_no_event(size, crashed):
         assert_no_events(cluster, since)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("size", "rate", "instances", "restarted"),
     [(2, 200e3, 220, FAR), soak(5, 1e6, 350, FAR), soak(3, 250e3, 350, 1)],

@@ -60,6 +60,7 @@ def discoctl(cluster, *words):
     return done.stdout
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(("start_ms", "later_ms"), [(600, 1800), soak(1400, 2000)])
 def test_readiness_and_confirmations_wait_for_a_far_peer(start_ms, later_ms):
     with far_seed(start_ms) as (cluster, relay):

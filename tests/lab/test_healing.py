@@ -40,6 +40,7 @@ def calm(cluster: Cluster, seconds: float, since: float) -> None:
     assert told(cluster.changes(since)) == {}
 
 
+@pytest.mark.release_only
 @lasting(20, 600)
 def test_a_fifth_of_all_packets_is_lost(seconds: float) -> None:
     """No watcher gets an event."""
@@ -49,6 +50,7 @@ def test_a_fifth_of_all_packets_is_lost(seconds: float) -> None:
         calm(cluster, seconds, begin)
 
 
+@pytest.mark.release_only
 @lasting(6, 60)
 def test_a_distant_host(seconds: float) -> None:
     """A round trip of 0.4 s to one host is no reason for anything, and `members` shows it."""
@@ -65,6 +67,7 @@ def test_a_distant_host(seconds: float) -> None:
         assert 0 < to_others(cluster[1])["h3"] < 300
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("pair", "one_way", "seconds"),
     [
@@ -140,6 +143,7 @@ def test_a_cable_is_pulled_and_plugged_in() -> None:
         cluster.wait_until_listed(names(cluster.hosts, ["web"]), HEALED)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("seconds", "stopped"),
     [
@@ -233,6 +237,7 @@ def starved(cluster: Cluster) -> Iterator[None]:
             process.wait()
 
 
+@pytest.mark.release_only
 @lasting(10, 120)
 def test_a_starved_machine(seconds: float) -> None:
     """Five hosts that hardly get to run do not accuse each other."""

@@ -93,6 +93,7 @@ def running(host: Booted) -> list[str]:
     return [line for line in found if "/opt/discoagent" in line]
 
 
+@pytest.mark.release_only
 def test_a_stay(tmp_path: Path) -> None:
     """From nothing to nothing; the upgrade is no event."""
     with prepared(tmp_path, *libraries()) as host:
@@ -131,6 +132,7 @@ def test_a_stay(tmp_path: Path) -> None:
         assert not host.path("/run/discoagent/agent.sock").exists()
 
 
+@pytest.mark.release_only
 def test_a_unit_that_could_not_start_is_announced(tmp_path: Path) -> None:
     """`install-units` warns exactly if systemd cannot run the program, and names the path."""
 
@@ -186,6 +188,7 @@ docker() { test -e /run/discoagent/agent.sock; }
 """
 
 
+@pytest.mark.release_only
 def test_a_host_is_set_up_by_the_documented_commands(tmp_path: Path) -> None:
     """Those of the manual for pip, in order: each succeeds. The README has some of them."""
     operating, containers = (

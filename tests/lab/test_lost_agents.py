@@ -69,6 +69,7 @@ def test_a_host_without_power_is_hidden_as_soon_as_by_the_previous_release(tmp_p
         assert ours.seen < theirs.seen + SLACK  # a kept instance would take `SILENT_PORT` more
 
 
+@pytest.mark.release_only
 def test_a_firewall_then_a_successor_then_a_power_cut(tmp_path):
     """Hosts 3 and 4 have the servers, and the agent of host 3 is of the previous release."""
     with Cluster(4) as cluster, ExitStack() as stack:

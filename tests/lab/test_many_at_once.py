@@ -38,6 +38,7 @@ def test_most_die_at_once(grace: float) -> None:
         demand_removed_alone(cluster, dead, begin)
 
 
+@pytest.mark.release_only
 @pytest.mark.lab
 @pytest.mark.parametrize("lost", [False, in_soak(True)])
 def test_half_of_the_agents_are_killed_and_start_again(lost: bool) -> None:
@@ -51,6 +52,7 @@ def test_half_of_the_agents_are_killed_and_start_again(lost: bool) -> None:
         assert [host.listing() for host in cluster.hosts] == [names(cluster.hosts, ["web"])] * 5
 
 
+@pytest.mark.release_only
 @pytest.mark.lab
 @pytest.mark.parametrize("lost", [in_soak(False), True])
 def test_all_agents_are_killed_and_start_again(lost: bool) -> None:

@@ -95,6 +95,7 @@ def narrow_sync(old, counts, tags):
         return sent / state, log
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("counts", "tags"),
     [((260, 260), LARGE), pytest.param((10_000, 10_000), ["x" * 20], marks=SOAK)],

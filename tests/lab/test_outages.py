@@ -53,6 +53,7 @@ def descriptors(cluster: Cluster) -> list[int]:
     return [len(os.listdir(f"/proc/{it.agent.process.pid}/fd")) for it in cluster.hosts]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("busy", [in_soak(False), True], ids=["idle", "busy"])
 @pytest.mark.parametrize(
     "count",

@@ -15,6 +15,7 @@ def advice_on_mtu(mesh):
     return [line for agent in mesh.agents.values() for line in agent.lines if "MTU" in line]
 
 
+@pytest.mark.release_only
 def test_a_wave_of_restarts_on_a_busy_core_ends():
     with shared_core(10) as mesh:
         wave = ["n7", "n8", "n9"]
@@ -26,6 +27,7 @@ def test_a_wave_of_restarts_on_a_busy_core_ends():
         assert advice_on_mtu(mesh) == []
 
 
+@pytest.mark.release_only
 def test_a_slow_agent_is_back_after_its_release_and_costs_no_other():
     with shared_core(6) as mesh:
         wait_until(mesh.agree)

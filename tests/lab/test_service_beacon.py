@@ -25,6 +25,7 @@ print("10.77.0.1 10.77.0.2")
 """
 
 
+@pytest.mark.release_only("beacon")
 @pytest.mark.parametrize(
     ("size", "entry", "drop_ins"),
     [

@@ -52,6 +52,7 @@ def services(host):
     return sorted(it["service"] for it in host.lines(host.ctl("list", "--all", "-o", "jsonl")))
 
 
+@pytest.mark.release_only
 def test_a_mistyped_setting():
     """The agent itself is not enabled: the other units want it."""
     with installed(tree={**TREE, WRONG: 'lables = { zone = "a" }\n'}) as host:

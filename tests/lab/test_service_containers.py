@@ -65,6 +65,7 @@ def a_container(host, *, verify):
             host.run(*client, "kill", "--all")  # nsenter passes no signal on
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("release", "verify"),
     [(None, False), (PREVIOUS, True), in_soak(None, True), in_soak(PREVIOUS, False)],

@@ -43,6 +43,7 @@ def has_logged(host: Installed, unit: str, text: str) -> bool:
     return text in host.check("journalctl", "-o", "cat", "-u", unit)
 
 
+@pytest.mark.release_only
 @needs("nginx")
 def test_nginx_is_listed_again_after_its_upgrade() -> None:
     """The instance of a service file does not change at all."""

@@ -151,6 +151,7 @@ def test_names_and_files() -> None:
         host.check("systemctl", "stop", "discoagent-render@web")
 
 
+@pytest.mark.release_only
 def test_xds_restarts_at_sighup_but_not_again_with_invalid_settings():
     unit = "discoagent-xds"
     with installed() as host:

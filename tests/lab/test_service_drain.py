@@ -279,6 +279,7 @@ def a_fresh_start_cancels_no_stop(host):
     wait_until_passing(host, FIRST)
 
 
+@pytest.mark.release_only
 def test_the_reloads_of_render_cancel_no_stop(host):
     """The drain of `web` changes nginx's file, while nginx's own stop waits for its drain."""
     for server in (NGINX, FIRST, SECOND):
@@ -297,6 +298,7 @@ def test_the_reloads_of_render_cancel_no_stop(host):
     until(lambda: f":{FIRST.port}" not in rendered.read_text(), "the file to lack the instance")
 
 
+@pytest.mark.release_only
 def test_the_former_drop_in_works_and_is_replaced_without_an_event(host):
     drop_in = f"{UNITS}/{REDIS.unit}.d/registered.conf"
     host.path(drop_in).parent.mkdir()
@@ -316,6 +318,7 @@ def test_the_former_drop_in_works_and_is_replaced_without_an_event(host):
         assert events_until_now(host, witness) == []
 
 
+@pytest.mark.release_only
 def test_a_resolver_boots_and_drains_at_a_shutdown(host):
     """So does a unit that gets no stop job then, like that of rpcbind."""
     servers = (REDIS, UNBOUND, EARLY)

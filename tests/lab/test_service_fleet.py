@@ -78,6 +78,7 @@ def restarts_are_no_event(rounds: int, *, each: int, wrapped: int) -> None:
         assert [len(disco.list()) for disco in hosts.discos] == [total + rounds] * 3
 
 
+@pytest.mark.release_only
 @pytest.mark.lab
 def test_restarts_are_no_event() -> None:
     """Services of every kind."""
@@ -108,6 +109,7 @@ def test_a_hang_and_deaths_at_once_are_no_event() -> None:
             nothing_was_seen(hosts, seen, "again")
 
 
+@pytest.mark.release_only
 @pytest.mark.lab
 def test_an_upgrade_is_no_event(tmp_path: Path) -> None:
     """To a build whose wire knows one feature more, host by host."""
@@ -126,6 +128,7 @@ def test_an_upgrade_is_no_event(tmp_path: Path) -> None:
         until(lambda: versions() == {NEWER}, "all to know what the others are")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     "startup",
     [

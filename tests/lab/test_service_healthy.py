@@ -84,6 +84,7 @@ def warnings(host):
     return host.check("journalctl", *words).splitlines()
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(REST + 240)
 def test_the_first_doctor_finds_no_problem_and_the_first_failover_is_right():
     """A host has one first question, so the gateways swap `doctor` and failover after the rest."""

@@ -115,6 +115,7 @@ def https_server(lab):
             thread.join()
 
 
+@pytest.mark.release_only("rpm")
 @pytest.mark.parametrize("kind", ["deb", "rpm"])
 def test_on_a_host_without_python(packages, tmp_path, kind):
     with netlab.NetLab(2) as lab, packaged_host(packages, lab) as host:

@@ -8,7 +8,7 @@ import pytest
 from discoagent import __version__
 from tests.agent.restarting import told
 from tests.lab import consumers, netlab
-from tests.lab.documented import CLONES, STRICT_UMASK, bare_host, block, blocks
+from tests.lab.documented import CLONES, STRICT_UMASK, Documented, bare_host, block, blocks
 from tests.lab.packages import (
     AS_A_SERVER,
     INSTALL,
@@ -69,6 +69,7 @@ def test_needrestart_restarts_the_agent_after_a_fix_of_the_c_library(packages):
         assert {"0", *before}.isdisjoint(pids(host))
 
 
+@pytest.mark.release_only
 def test_with_dnf(packages):
     downgrade = block(OPERATING, "Install on RHEL", 1).replace("VERSION", __version__)
     with netlab.NetLab(2) as lab, packaged_host(packages, lab) as host:
@@ -94,6 +95,19 @@ def test_with_dnf(packages):
         assert host.path(KEY).exists()
 
 
+def test_a_purge_beside_another_installation_keeps_its_key_and_state(packages):
+    kept = [KEY, "/var/lib/discoagent/agent.db"]
+    unit = {f"{UNITS}/discoagent.service": "[Service]\nExecStart=/opt/discoagent/bin/discoagent\n"}
+    with Documented(unit | dict.fromkeys(kept, "theirs"), binds=[f"{packages}:{CLONES}"]) as host:
+        purge = f"{CLONES}/files/DEBIAN/postrm purge"
+
+        assert "were not deleted" in host.do(purge)
+        assert all(host.path(it).exists() for it in kept)
+
+        host.do(f"rm {UNITS}/discoagent.service; {purge}")
+        assert not any(host.path(it).exists() for it in kept)
+
+
 @contextlib.contextmanager
 def previous_release_by_pip(lab, directory):
     """Boot a host on which pip has installed the previous release."""
@@ -105,6 +119,7 @@ def previous_release_by_pip(lab, directory):
         yield host
 
 
+@pytest.mark.release_only
 def test_from_pip_to_the_package(packages, tmp_path):
     """Until the move, the package leaves the other installation alone."""
     shutil.copytree(packages / "first", tmp_path / "first")
@@ -139,6 +154,7 @@ def test_from_pip_to_the_package(packages, tmp_path):
         assert all("path=/opt/" in host.property("ExecStart", unit) for unit in BOTH)
 
 
+@pytest.mark.release_only
 def test_from_pip_to_pip(tmp_path):
     upgrade = block(COMPATIBILITY, "Upgrade with pip").replace("[http,", "[http,xds,")
     with (

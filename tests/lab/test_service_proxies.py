@@ -124,6 +124,7 @@ def demand_all_servers(answers, servers):
         until(partial(has_even_shares, found, servers), f"{name} to use all servers")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("proxy", "start_render", "cut_off", "size", "seconds"),
     [

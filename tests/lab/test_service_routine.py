@@ -304,6 +304,7 @@ def packages(tmp_path_factory):
     return package.built(tmp_path_factory)
 
 
+@pytest.mark.release_only
 @pytest.mark.lab
 @pytest.mark.timeout(900)
 def test_the_routine_in_short(packages, tmp_path):

@@ -62,19 +62,32 @@ def ends_and_comes_with(host: Installed, unit: str, service: str) -> None:
     until(lambda: listed(host, service) == [], f"{service} to be gone")
 
 
+SERVICES = {
+    f"{UNITS}/web.service": SERVER,
+    f"{UNITS}/worker@.service": SLEEPER,
+    "/etc/discoagent/units/web.env": "REGISTER=web --port 8080 --tag v2\n",
+    "/etc/discoagent/units/worker@1.env": "REGISTER=worker --id one\n",
+    **{f"{UNITS}/{it}.service": SLEEPER for it in ("cache", "db")},
+}
+
+
+def test_changes_of_registered_units_outlast_restarts_of_the_agent():
+    with installed(tree=SERVICES) as host:
+        units = ("web", "worker@1", "cache", "db")
+        host.check("systemctl", "start", "discoagent", *units)
+        host.check("systemctl", "enable", "--now", *(f"discoagent-register@{it}" for it in units))
+        until(lambda: instances(host) == AS_DESCRIBED, "the instances")
+
+        a_complete_state_restarts_no_unit(host)
+
+
+@pytest.mark.release_only
 @pytest.mark.timeout(400)
 def test_a_template_binds_an_entry_to_a_unit() -> None:
     """The unit's file has the registration, which is made with each start of the unit, or as soon
     as possible. One story, because each boot takes seconds.
     """
-    tree = {
-        f"{UNITS}/web.service": SERVER,
-        f"{UNITS}/worker@.service": SLEEPER,
-        "/etc/discoagent/units/web.env": "REGISTER=web --port 8080 --tag v2\n",
-        "/etc/discoagent/units/worker@1.env": "REGISTER=worker --id one\n",
-        **{f"{UNITS}/{it}.service": SLEEPER for it in ("cache", "db")},
-    }
-    with installed(tree=tree) as host:
+    with installed(tree=SERVICES) as host:
         host.check("systemctl", "start", "discoagent")
         host.check("systemctl", "enable", "discoagent-register@web")
         host.check("systemctl", "start", "web")

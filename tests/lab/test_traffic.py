@@ -100,6 +100,7 @@ def send_a_share_to_green(deployment):
     deployment.wait_until_each_way(is_even, "equal shares")
 
 
+@pytest.mark.release_only
 @pytest.mark.lab
 @pytest.mark.timeout(900)
 def test_no_request_is_lost_and_none_reaches_a_paused_instance(tmp_path, monkeypatch):

@@ -5,6 +5,7 @@ import pytest
 from tests.whole.rounds import Driver
 
 
+@pytest.mark.release_only
 @pytest.mark.lab
 def test_all_views_agree_after_the_restart_of_a_site_and_the_loss_of_a_host():
     """In this seed west restarts, its gateways first, after other processes have changed what its

@@ -35,6 +35,7 @@ def call_all_hosts(cluster, stack):
     return callers
 
 
+@pytest.mark.release_only
 @pytest.mark.lab
 def test_lost_hosts_stay_only_in_a_service_without_a_reachable_instance(monkeypatch):
     for name in fleet.PROXY_VARIABLES:

@@ -83,6 +83,7 @@ STEPS = ("start_version", "judge_canary", "stop_version")
 OTHER = {"blue": "green", "green": "blue"}
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize(("services", "runs"), [(1, 4), in_soak(100, 300)])
 def test_many_deployments_leave_one_rule_for_each_service(tmp_path, services, runs):

@@ -93,6 +93,7 @@ def test_an_agent_with_a_short_tcp_info_joins():
         join_and_replicate(cluster, short_tcp_info.__name__)
 
 
+@pytest.mark.release_only
 def test_an_agent_with_msgpack_in_python_joins(monkeypatch):
     with Cluster("a") as cluster:
         monkeypatch.setenv("MSGPACK_PUREPYTHON", "1")

@@ -22,6 +22,7 @@ def addresses(port):
     return [str(it) for records in answer for it in records]
 
 
+@pytest.mark.release_only("doors")
 @pytest.mark.parametrize("earlier", ["doors", "agent"])
 def test_an_instance_passes_through_each_door(code_of, earlier):
     doors, agent = [code_of(PREVIOUS), TODAY][:: 1 if earlier == "doors" else -1]

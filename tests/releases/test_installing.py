@@ -49,6 +49,7 @@ def git_url(source, directory):
     return f"git+{directory.as_uri()}"
 
 
+@pytest.mark.release_only("git_url")
 @pytest.mark.parametrize("package", [wheel, git_url])
 def test_it_replaces_the_latest_release(code_of, tmp_path, package):
     release = code_of(PREVIOUS)

@@ -40,6 +40,7 @@ Transport.send = send
 """
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("slow", ["earlier", "today"])
 def test_a_newcomer_becomes_ready_by_late_answers(code_of, slow):
     server, newcomer = [code_of(PREVIOUS), TODAY][:: 1 if slow == "earlier" else -1]

@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -192,7 +193,7 @@ def test_an_agent_finds_a_peer_by_its_first_beacon(site, installed):
         with own_network():
             ip(f"link add far type veth peer name near netns {holder}")
             ip("address add 192.0.2.2/24 dev far", "link set far up")
-            peer.start(TODAY)
+            peer.start(replace(TODAY, may_fork=False))  # a fork would be in the outer network
         ip("address add 192.0.2.1/24 dev near", "link set near up")
         host.start(installed.code, *WITHOUT_DOORS)
     installed.upgrade()
@@ -417,6 +418,7 @@ def test_a_command_that_waits_for_its_agent(site, installed, host, command):
     assert program.line("8080")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("command", "printed"),
     [
@@ -464,6 +466,7 @@ def test_the_containers_door(site, installed, host):
     assert "# TYPE " in get(port, "/metrics")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("adapter", ["httpx", "httpx2", "requests", "channels", "socketio"])
 def test_an_adapter(site, installed, host, adapter):
     server = [sys.executable, "-um", "http.server", "-b", "127.0.0.1", "-d", site.directory, "0"]

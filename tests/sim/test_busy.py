@@ -27,6 +27,7 @@ def churn(world, steps, kind=Kind.PRESENCE):
         yield
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("timing", TIMINGS)
 @pytest.mark.parametrize("rate", [1, 4])
 def test_batches_arrive_within_a_second_and_need_no_repair(timing, rate):

@@ -34,6 +34,7 @@ def first_answer(world, agent):
     return len(reports.answering(federation, agent.clock())), others
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("node", ["g1", "a"])
 @pytest.mark.parametrize("rest", [2, 6, 60])
 def test_after_a_start_and_after_a_rest(node, rest):
@@ -45,6 +46,7 @@ def test_after_a_start_and_after_a_rest(node, rest):
     assert first_answer(world, east.agents[node]) == REACHED
 
 
+@pytest.mark.release_only
 def test_after_the_last_view_has_ended():
     world, east = started()
     gateway = east.agents["g1"]

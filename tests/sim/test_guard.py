@@ -40,6 +40,7 @@ def isolated(world: World, name: str) -> bool:
     return world.replica(name).isolation(world.hosts[name].clock()) is not None
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("larger", "smaller", "wait"),
     [(2, 1, ""), (2, 2, ""), (3, 2, "smaller"), (4, 1, "smaller"), (3, 3, "both")],
@@ -64,6 +65,7 @@ def test_a_split_of_twelve_seconds(larger: int, smaller: int, wait: str) -> None
         world.settle()
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(("larger", "smaller"), [(3, 2), (4, 1), (3, 3)])
 def test_a_split_of_forty_seconds(larger: int, smaller: int) -> None:
     """Longer than any grace: each side continues alone, and both agree again after it."""
@@ -107,6 +109,7 @@ def observed(world, name):
     return {"isolated": isolated(world, name), "list": tuple(world.shown(name)), **states}
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize(
     ("nodes", "survivors", "restart_grace", "seed"),
@@ -158,6 +161,7 @@ def test_refusals_are_no_silence() -> None:
     assert world.shown("a") == ["web/a@a", "web/b@b", "web/c@c"]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(("killed", "cut_off"), [("de", "a"), ("cde", "a"), ("de", "ab")])
 @pytest.mark.parametrize("delay", [1.0, 2.5, 4.0])
 def test_survivors_that_are_cut_off_beside_killed_agents_remove_nothing(killed, cut_off, delay):
@@ -217,6 +221,7 @@ def test_one_that_restarts_while_we_are_cut_off() -> None:
     assert len(world.events("a")) == before
 
 
+@pytest.mark.release_only
 def test_those_that_follow_more_slowly() -> None:
     """Once half are back, the rest has two seconds more: their links come back one by one."""
     for seed in range(4):

@@ -57,6 +57,7 @@ def restart(world, name, end, away, **start):
     world.at(away, partial(world.start, name, **start))
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize(
     ("nodes", "charged"),
@@ -109,6 +110,7 @@ def roll_out(world, timing):
     assert {world.replica(name).timing for name in world.names} == {timing}
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize(
     ("nodes", "charged"),

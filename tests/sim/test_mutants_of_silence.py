@@ -235,6 +235,7 @@ def no_page_extends_a_handover(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Node, "extend", lambda *_: None)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("name", mutants.params())
 def test_a_mutant_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The story that it breaks fails."""

@@ -111,6 +111,7 @@ def test_an_idle_cluster_needs_what_was_measured():
     assert SharedCore(SMALL).idle == pytest.approx(0.35, abs=0.03)
 
 
+@pytest.mark.release_only
 @sizes
 @pytest.mark.parametrize(
     ("one_in", "end", "seconds"),
@@ -128,6 +129,7 @@ def test_a_wave_of_restarts(size, one_in, end, seconds):
     assert core.downs_without(wave) == set()
 
 
+@pytest.mark.release_only
 @sizes
 def test_a_burst_of_foreign_load(size):
     """Four busy loops for each agent share the processor for 40 s, and the agents notice."""
@@ -141,6 +143,7 @@ def test_a_burst_of_foreign_load(size):
     assert core.downs == set()
 
 
+@pytest.mark.release_only
 @sizes
 def test_one_host_gets_half_of_what_it_needs(size):
     """After a minute of that it has its share again."""

@@ -96,6 +96,7 @@ def scanned(seed: int, knobs: Knobs, latency: float) -> World:
     return world
 
 
+@pytest.mark.release_only
 def test_a_busy_owner_is_scanned() -> None:
     """It registers, changes and ends things meanwhile; an answer is lost on the way, too."""
     world = scanned(1, PAGED, 0.02)
@@ -109,6 +110,7 @@ def test_a_busy_owner_is_scanned() -> None:
     world.settle()
 
 
+@pytest.mark.release_only
 def test_another_goes_on_where_the_owner_stopped() -> None:
     """The owner is cut off half way; one holder lags and cannot serve, the other can."""
     for seed in range(4):

@@ -67,6 +67,7 @@ def test_a_starved_host_recovers_when_the_faults_end():
     assert "is stopped" not in afterwards
 
 
+@pytest.mark.release_only
 def test_a_trace_depends_on_its_seed_alone() -> None:
     """Not on how this process hashes strings. In world 66 a host has two connections to a peer."""
     digests = set()
@@ -83,6 +84,7 @@ def test_a_trace_depends_on_its_seed_alone() -> None:
     assert len(digests) == 1
 
 
+@pytest.mark.release_only
 def test_routine_heartbeats_have_the_effect_of_any_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """After each that takes the fast path, the peer is as the general path would leave it."""
     original, compared = Dispatcher.try_routine_heartbeat, []

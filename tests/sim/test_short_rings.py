@@ -28,6 +28,7 @@ def with_short_rings(seed: int) -> Profile:
     )
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     "seeds", [range(3), *(in_soak(range(it, it + 10)) for it in range(3, 153, 10))], ids=str
 )

@@ -179,6 +179,7 @@ def test_an_old_report_revives_no_node() -> None:
         assert all("web/x@x" not in world.shown(name) for name in "abz")
 
 
+@pytest.mark.release_only
 def test_a_split_that_outlasts_forgetting() -> None:
     """Each side forgot the other; the same incarnations return, whichever peer reports them
     first.
@@ -197,6 +198,7 @@ def test_a_split_that_outlasts_forgetting() -> None:
         world.settle()
 
 
+@pytest.mark.release_only
 def test_back_through_a_peer_that_is_behind() -> None:
     """An entry that ended before its node was forgotten stays ended, though a third node has not
     seen the end.
@@ -245,6 +247,7 @@ def test_back_through_a_peer_that_cannot_catch_up() -> None:
     assert [row[0] for row in rows] == ["added", "removed"]
 
 
+@pytest.mark.release_only
 def test_twelve_under_load() -> None:
     """Forty writes a second for a while: every change is pushed, and no exchange is needed."""
     names = "abcdefghijkl"
@@ -292,6 +295,7 @@ def test_leaving_beside_an_agent_that_is_stopped() -> None:
     world.settle()
 
 
+@pytest.mark.release_only
 def test_a_long_sleep() -> None:
     """Its own pause counts as no peer's silence, whether heartbeats wait for it or are lost."""
     for seconds in (2.0, 5.0, 15.0):
@@ -334,6 +338,7 @@ def test_an_answer_that_waited_during_a_pause() -> None:
     assert [row[0] for row in told(world, "z") if row[1] == "x@x"] == ["added", "removed"]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("names", ["abc", "abcde"])
 def test_a_blocked_heartbeat_socket(names: str) -> None:
     """A firewall closes its second port: it still answers questions, so no peer takes it for
@@ -362,6 +367,7 @@ def cut_off(world: World, one: str, first: int, number: int) -> None:
         world.cut(other, one)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("unheard", [pytest.param(17, marks=pytest.mark.soak), 35])
 def test_a_cut_shared_by_neighbours(unheard: int) -> None:
     """Of 37 nodes one is cut off from 17 that are named in a row, or from all but one."""
@@ -385,6 +391,7 @@ def test_a_cut_from_peers_that_were_slow_just_before() -> None:
     no_event_within(world, 20)
 
 
+@pytest.mark.release_only
 def test_the_only_witness_is_found_once() -> None:
     """Of 25 nodes one receives the heartbeats. It is asked first, so that no suspicion recurs."""
     world = many(25)
@@ -418,6 +425,7 @@ def test_more_silent_nodes_than_a_probe_names() -> None:
     no_event_within(world, 12)
 
 
+@pytest.mark.release_only
 def test_a_rack_behind_a_firewall() -> None:
     """The heartbeats of 14 among 30 nodes are blocked: each of the 14 is asked in time.
 

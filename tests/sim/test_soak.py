@@ -93,6 +93,7 @@ def test_random_worlds_find_the_deliberate_bugs(name: str) -> None:
     assert noticed(name, [seed]) == (seed, check)
 
 
+@pytest.mark.release_only
 def test_traffic_grows_with_the_number_of_peers_only() -> None:
     """By the bytes of a heartbeat for each of them, 60 without its topic, about once a second."""
     few, many = bytes_per_second(10), bytes_per_second(30)

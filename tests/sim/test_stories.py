@@ -120,6 +120,7 @@ def test_a_split_heals() -> None:
     world.settle()
 
 
+@pytest.mark.release_only
 def test_thirty_agents_that_boot_together() -> None:
     """All know all within a second, and no exchange is needed for it."""
     world = World(3)

@@ -33,6 +33,7 @@ def record(world, kind):
     return found
 
 
+@pytest.mark.release_only
 def test_differing_views_cause_one_exchange_in_three_heartbeats():
     """Half of the agents set a stopped node down ten seconds before the others do."""
     world = many(SIZE)
@@ -47,6 +48,7 @@ def test_differing_views_cause_one_exchange_in_three_heartbeats():
     assert 0 < world.sent["Digest"] - before <= 2 * (SIZE - 1)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("seed", [1, *map(in_soak, range(2, 7))])
 def test_a_half_split_heals_at_once_under_loss(seed):
     """Each Welcome from the other half must list its members."""
@@ -105,6 +107,7 @@ def down_for_all(end):
     return world
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("end", "dials_per_second"), [(World.stop, 8), (World.power_off, SIZE - 1)]
 )

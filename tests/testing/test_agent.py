@@ -65,6 +65,7 @@ def test_a_crash_is_logged_and_a_stop_is_not(caplog, then):
     assert line.startswith("the agent for tests has ended with code -9: ")
 
 
+@pytest.mark.release_only
 def test_several_are_apart_and_may_end_in_any_order(monkeypatch):
     monkeypatch.setenv("DISCO_SOCKET", "/before")
     with ExitStack() as earlier:

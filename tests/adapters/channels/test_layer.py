@@ -46,6 +46,7 @@ async def test_a_group_and_a_channel_across_hosts(a, b, cluster, layer_at):
     assert await rest(b, outside, a) == await rest(other, apart) == []
 
 
+@pytest.mark.release_only
 async def test_a_channel_that_is_added_after_a_message_does_not_get_its_echo(a, b):
     channel = await a.new_channel()
     await a.group_send("room", {"type": "joined"})
@@ -242,6 +243,7 @@ async def test_only_a_consumer_that_reads_after_a_loss_causes_a_warning(
     assert sweep() == [warning]
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(800)
 @pytest.mark.parametrize(("seconds", "expiry"), [(1, 0.1), in_soak(600, 60)])
 def test_consumers_that_come_and_go_leave_nothing(cluster, layer_at, a, seconds, expiry):

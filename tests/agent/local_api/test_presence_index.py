@@ -105,6 +105,7 @@ async def test_the_first_request_of_a_client_gets_only_its_key(monkeypatch):
                 call(7, key="alice")
 
 
+@pytest.mark.release_only
 def test_random_changes_a_lost_host_and_restarts():
     rng = random.Random(1)
     with (

@@ -17,6 +17,7 @@ from tests.waiting import wait_until
 pytestmark = pytest.mark.thorough
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(600)  # 100 handshakes in a row
 def test_a_dead_host_beside_100_nodes_that_have_left():
     with (

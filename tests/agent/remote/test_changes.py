@@ -27,6 +27,7 @@ def findings(agent):
         }
 
 
+@pytest.mark.release_only
 def test_a_cut_makes_answers_stale_then_unreachable_and_a_restart_is_no_event():
     with (
         Sites("east", "west", remote={"stale_after": "3s", "hide_after": "12s"}) as sites,
@@ -73,6 +74,7 @@ def test_a_single_local_failover_fetches_what_may_be_needed_during_a_cut():
         assert [it.port for it in east.list("web", failover=True)] == [1]
 
 
+@pytest.mark.release_only
 def test_failover_prefers_the_datacenter_with_the_shorter_round_trip():
     """By name and by the order of the settings it comes second."""
     with Sites("east", "far", "near", agents=()) as sites:
@@ -191,6 +193,7 @@ def test_an_agent_without_the_settings_builds_none_of_it():
     assert sorted(it for it in modules if it.startswith(unwanted)) == entry
 
 
+@pytest.mark.release_only
 def test_the_first_answers_of_a_gateway_are_those_of_the_second_question():
     """Each question is the first after a start, before the WAN has answered or after a rest."""
     with Sites("east", "west", agents=(), remote={"stale_after": "3s"}) as sites:

@@ -81,6 +81,7 @@ def test_a_watch_has_each_change_with_its_cause(sites, west, node):
     assert seen[-1].before.datacenter == "west"
 
 
+@pytest.mark.release_only
 def test_names_match_exactly_unless_any_case_is_asked_for(east, west):
     west.register("api-Mixed", port=1, **STATIC)
     west.ask("seen", wait_ms=20_000)
@@ -116,6 +117,7 @@ def test_what_is_not_exported_does_not_exist(east, west):
     assert (msgpack.unpackb(row[5])[0], *row[6:8]) == ("ann", "presence", "west")
 
 
+@pytest.mark.release_only
 def test_a_large_view_arrives_whole(east, west):
     meta = {"text": "x" * 500}
     sent = [west.send("register", service="api-big", id=f"i{n}", meta=meta) for n in range(2000)]

@@ -56,6 +56,7 @@ def test_a_failover_waits_only_without_an_alternative(north_has_one, seconds, mo
     assert driver.waited == pytest.approx(seconds, abs=0.2)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("resumed", [False, True])
 def test_a_watch_waits_for_a_minute_at_most(resumed):
     driver = SimulatedDriver()

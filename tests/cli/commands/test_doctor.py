@@ -168,6 +168,7 @@ def test_an_agent_of_another_cluster(ask: Ask, directory: Path) -> None:
         assert "set the same `cluster` for both" in advice
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     "constants",
     [{"core.greeter.WIRE": (2, 3), "core.handshake.WIRE": (2, 3)}, {"wire.codec.WIRE_VERSION": 2}],

@@ -21,6 +21,7 @@ def wait_for_members(agent, **members):
     wait_until(lambda: agent.status()["members"] == members)
 
 
+@pytest.mark.release_only
 def test_they_suspect_this_host_until_an_operator_forgets_the_peers(ask):
     with Cluster(*"abc", settings=NO_GRACE) as cluster:
         agent = cluster["a"]
@@ -51,6 +52,7 @@ def test_they_suspect_this_host_until_an_operator_forgets_the_peers(ask):
         assert readiness(agent) == READY
 
 
+@pytest.mark.release_only
 def test_doctor_names_the_stored_peers_after_forget_after(ask):
     timing = {"heartbeat_interval": 200, "suspect_after": 1000, "down_after": 2200}
     timing |= {"forget_after": 2500, "settle_after": 200}

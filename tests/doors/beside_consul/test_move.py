@@ -242,6 +242,7 @@ def go_back(hosts, callers):
     callers.restart(DIRECT)
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(300)
 def test_only_calls_to_a_restarting_process_fail(tmp_path):
     package = another_build(tmp_path)

@@ -136,6 +136,7 @@ def test_consul_info_members_catalog_and_watch(http):
     assert row["Service"]["ID"] == "web"
 
 
+@pytest.mark.release_only
 @needs("consul")
 def test_consul_lock_ends_and_says_why(http):
     with Running(["consul", "lock", f"-http-addr={door(http)}", "job", "true"], OFFLINE) as lock:

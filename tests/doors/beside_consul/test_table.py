@@ -31,6 +31,7 @@ def test_each_difference_is_one_and_has_a_reason():
     assert len({it.title for it in CASES}) == len(CASES)
 
 
+@pytest.mark.release_only
 @pytest.mark.doors
 @pytest.mark.timeout(240)  # Consul deregisters after 60 to 90 s
 @pytest.mark.skipif(bool(lacks := missing("consul")), reason=f"missing: {lacks}")

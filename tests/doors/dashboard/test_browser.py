@@ -261,6 +261,7 @@ def saved(host: Host, file: Path, datacenters: Sequence[Datacenter] = (), **othe
     return file.as_uri()
 
 
+@pytest.mark.release_only("1400", "800")
 @pytest.mark.parametrize("width", [1400, 800, 390])
 def test_long_names_are_whole(host: Host, browser: Browser, tmp_path: Path, width: int) -> None:
     usual, longest = "customer-notification-preferences-api-eu", "a" + "w" * 62
@@ -318,6 +319,7 @@ def test_the_slider_spans_the_record(host: Host, browser: Browser, tmp_path: Pat
         expect(page.locator("#services a.name", has_text="early")).to_be_visible()
 
 
+@pytest.mark.release_only("dark")
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_accessibility(host: Host, browser: Browser, tmp_path: Path, scheme: str) -> None:
     """axe finds no missing label, low contrast or lost focus: whole, with a detail, on a phone."""

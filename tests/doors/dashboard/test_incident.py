@@ -83,6 +83,7 @@ def a(cluster):
         disco.maint(on=False)
 
 
+@pytest.mark.release_only
 def test_weights_with_their_rules_and_shares(screens, cluster, a, tmp_path):
     """Live and saved. A tag for each host must not hide the small share."""
     for number in range(16):

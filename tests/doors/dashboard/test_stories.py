@@ -181,6 +181,7 @@ def faults_at(truth: Truth, page: Any, states: dict[str, str]) -> list[str]:
     return [f"{rule}: {page['text']}" for rule, holds in rules.items() if not holds]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("seed", [0, 1, *map(in_soak, range(2, 20))])
 def test_the_page_agrees_with_its_agent(cluster: Cluster, a: Disco, b: Disco, seed: int) -> None:
     story = Story(cluster, {"a": a, "b": b}, seed)

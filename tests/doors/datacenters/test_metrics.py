@@ -43,6 +43,7 @@ def leave(sites, door):
     wait_until(lambda: b'node="g1"' not in door.ask("/metrics/cluster").body)
 
 
+@pytest.mark.release_only
 def test_the_other_datacenters_stay(site):
     sites, door = site
 
@@ -54,6 +55,7 @@ def test_the_other_datacenters_stay(site):
     assert "no gateway of this datacenter answers" in discoctl(sites, "dashboard", "--out", "-")
 
 
+@pytest.mark.release_only
 @pytest.mark.doors
 def test_the_live_dashboard_has_them_too(site, browser):
     sites, door = site

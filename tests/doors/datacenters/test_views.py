@@ -35,6 +35,7 @@ def passed(east):
     return sum(it.passed for it in east.sites.relays.values())
 
 
+@pytest.mark.release_only
 def test_a_service_that_nobody_asks_for_does_not_cross(fresh):
     for port in range(1, BULK + 1):
         fresh.there.register("bulk", port=port, meta={"k": os.urandom(500).hex()})
@@ -66,6 +67,7 @@ def test_a_service_that_nobody_asks_for_does_not_cross(fresh):
     assert passed(fresh) - before > BULK * 1_000
 
 
+@pytest.mark.release_only
 def test_a_failover_from_local_instances_prepares_for_a_cut(fresh):
     asks = {
         "resolved": lambda: fresh.http.ask("/v1/resolve/resolved?failover").json,
@@ -90,6 +92,7 @@ def test_a_failover_from_local_instances_prepares_for_a_cut(fresh):
         wait_until(lambda it=ask: "10.2.0.1" in str(it()))
 
 
+@pytest.mark.release_only
 def test_a_cached_failover_is_kept_warm_at_intervals(east):
     agent = east.sites["east"]["a"].socket
     with DnsDoor(agent, module="tests.doors.datacenters.often_warm") as door:

@@ -173,6 +173,7 @@ def test_instances_whose_address_is_a_host_name(host: ProgramHost, resolver: str
         assert {line.split()[0] for line in both.splitlines()} == {"10.2.0.1", "fd02::1"}
 
 
+@pytest.mark.release_only
 @pytest.mark.skipif(shutil.which("dnsmasq") is None, reason="missing: dnsmasq")
 def test_unusual_names_and_2_500_instances(host: ProgramHost) -> None:
     """getaddrinfo finds them through dnsmasq; the large answer needs TCP."""

@@ -211,6 +211,7 @@ def test_each_fault_fires_its_alert_and_a_rolling_restart_none(tmp_path):
     assert {f"Discoagent{name}" for name, _ in faults} == {*ALERTS}
 
 
+@pytest.mark.release_only
 def test_the_loss_of_the_last_gateway_outlasts_a_restart_and_ends_by_the_manual(tmp_path):
     alert = 'ALERTS{alertname="DiscoagentDatacenterUnreachable", datacenter="west"}'
     firing = alert.replace("}", ', alertstate="firing"}')

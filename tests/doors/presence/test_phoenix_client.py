@@ -106,11 +106,13 @@ def run_scenario(request, host, node_environment):
             yield run
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("seed", ["1", *map(in_soak, "234")])
 def test_a_room_of_400_has_the_right_lists_after_random_changes(run_scenario, seed):
     run_scenario("largeRoom", seed)
 
 
+@pytest.mark.release_only
 def test_a_room_of_50_shows_each_version_and_a_rejoin_leaves_no_ghost(run_scenario):
     run_scenario("smallRoom")
 
@@ -164,6 +166,7 @@ def test_behind_nginx_the_log_names_the_header_that_is_missing(host, tmp_path):
         server.line("pass the headers Upgrade and Connection on")
 
 
+@pytest.mark.release_only
 @pytest.mark.skipif(not NGINX_PROGRAM, reason="missing: nginx")
 def test_a_rolling_deployment_behind_the_guides_nginx_gives_no_502(host, tmp_path):
     pytest.importorskip("websockets")

@@ -84,6 +84,7 @@ def test_a_logout_on_a_third_host_closes_each_socket_of_its_user_once(cluster, s
     assert tabs.closes() == [f"{name} closed 1001" for name in markers + own]
 
 
+@pytest.mark.release_only
 def test_with_grace_a_user_of_a_killed_server_stays_listed_while_moving(cluster, servers, tabs):
     killed, survivor = servers
     tabs.open("observer", "bob", survivor, watch=True)

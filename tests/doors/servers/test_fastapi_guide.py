@@ -50,6 +50,7 @@ def test_the_lifespan_registers_beside_a_metrics_port(project, workers):
             server.code()
 
 
+@pytest.mark.release_only
 def test_the_fixture_serves_one_test_after_another(project):
     with (project / "test_app.py").open("a") as file:
         file.write("test_again = test_the_shop_finds_its_database\n")

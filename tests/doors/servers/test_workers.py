@@ -193,6 +193,7 @@ def for_reloads(site, server):
     return command(site, server)
 
 
+@pytest.mark.release_only("gunicorn --preload", "gunicorn --reuse-port", "uvicorn")
 @pytest.mark.parametrize("server", SERVERS)
 def test_workers_come_and_go_without_an_event(site, server):
     master = site.start(command(site, server))
@@ -231,6 +232,7 @@ def test_a_single_uvicorn_is_its_own_server(site):
     site.ends_with(server)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("server", SERVERS)
 def test_the_instance_outlasts_the_agent_and_its_first_workers(site, server):
     master = site.start(for_reloads(site, server))
@@ -292,6 +294,7 @@ def upgrade(site, old):
     return new
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("flags", ["", "--preload"])
 def test_a_new_master_takes_the_instance_over(site, flags):
     old = site.start(site.gunicorn(*flags.split()))
@@ -314,6 +317,7 @@ def test_the_old_master_gets_the_instance_back_if_the_new_one_ends(site):
     site.ends_with(old)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("server", ["gunicorn", "gunicorn --preload", "uvicorn"])
 def test_an_activated_server_does_not_belong_to_its_manager(site, server):
     single = server == "uvicorn"
@@ -336,6 +340,7 @@ def kill_workers(server):
         os.kill(worker, signal.SIGKILL)
 
 
+@pytest.mark.release_only
 def test_all_workers_of_uwsgi_start_each_time(site):
     argv = site.uwsgi("-p", "4", "--http-socket", f"127.0.0.1:{site.port}")
     for _ in range(19):
@@ -361,6 +366,7 @@ def test_gunicorn_on_a_unix_socket_behind_nginx(site):
     site.is_one_instance_over_a_reload(site.start(site.gunicorn(bind=bind, workers=2), 2))
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("flags", ["", "--reuse-port"])
 def test_gunicorn_on_another_port_behind_nginx(site, flags):
     bind = f"127.0.0.1:{next(it for it in iter(free_port, None) if it != site.port)}"
@@ -370,6 +376,7 @@ def test_gunicorn_on_another_port_behind_nginx(site, flags):
     site.is_one_instance_over_a_reload(site.start(argv, 2))
 
 
+@pytest.mark.release_only
 def test_uvicorn_on_a_unix_socket(site):
     path = f"{site.directory}/app.sock"
     master = site.start(site.uvicorn("--uds", path, "--workers", "2"), 2)

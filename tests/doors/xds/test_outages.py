@@ -34,6 +34,7 @@ def at_ports(*ports):
     return {f"10.0.0.1:{it}": 1 for it in ports}
 
 
+@pytest.mark.release_only
 def test_nothing_is_sent_before_the_first_data_or_after_max_stale(tmp_path):
     (tmp_path / "door.toml").write_text('xds.max_stale = "1ms"\n')
     with Cluster("a") as cluster, ExitStack() as stack:
@@ -71,6 +72,7 @@ def test_the_instances_of_dead_nodes_go_in_a_cluster_of_four():
             assert not [it for it in door.lines if "clients keep" in it]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("number", [signal.SIGKILL, in_soak(signal.SIGTERM)])
 def test_the_last_endpoints_stay_when_all_of_four_peers_have_ended(number):
     with Cluster(*"abcde", settings=WITH_GRACE) as cluster:
@@ -86,6 +88,7 @@ def test_the_last_endpoints_stay_when_all_of_four_peers_have_ended(number):
                 assert fresh.ask(ENDPOINTS, "web").endpoints("web") == at_ports(1)
 
 
+@pytest.mark.release_only
 def test_a_lone_agent_keeps_lost_endpoints_only_for_names_without_others():
     with Cluster("a", "b", settings=QUICK) as cluster, ExitStack() as stack:
         register(cluster["a"], "web", 1)
@@ -119,6 +122,7 @@ def test_a_lone_agent_keeps_lost_endpoints_only_for_names_without_others():
         ads.assert_nothing_is_due()
 
 
+@pytest.mark.release_only
 def test_a_new_door_beside_a_lone_agent_empties_no_list_with_remote_endpoints():
     names = ["far", "mixed", "own"]
     with Cluster("a", "b", settings=QUICK) as cluster, ExitStack() as stack:

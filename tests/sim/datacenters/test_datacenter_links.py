@@ -61,12 +61,14 @@ class Story:
             link.cut(100)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(("round_trip", "rate"), [(0.08, 1e6), (0.6, 1e6), (1.4, 2e6)])
 def test_a_large_transfer_leaves_other_views_fresh(round_trip, rate):
     """The world's checks fail if `web` is stale."""
     assert Story(round_trip, rate).copies_sent() < 1.15
 
 
+@pytest.mark.release_only
 def test_a_link_that_was_wide_a_moment_ago():
     story = Story(rate=inf)
     story.west.register_bulk("a", "api2", LARGE)
@@ -116,6 +118,7 @@ def test_the_round_trips_of_a_first_query(round_trip, size, round_trips):
     assert seconds < (round_trips + 0.5) * round_trip
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("round_trip", [0.08, 1.4])
 def test_a_query_waits_while_pages_arrive_at_its_gateway(round_trip):
     assert Story(round_trip).query()[0] == 350
@@ -184,6 +187,7 @@ class Overloaded(Story):
         self.world.run(8)
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("busy", [Kind.SERVICE, Kind.PRESENCE], ids=lambda it: it.name)
 def test_quiet_views_stay_fresh_beside_busy_ones(busy):
     """They are on the busy node, so their positions move. The world's checks fail if stale."""

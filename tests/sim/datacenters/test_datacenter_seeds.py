@@ -103,6 +103,7 @@ def test_one_at_a_time_always_leaves_a_healthy_path() -> None:
     assert len(faulty) > 2
 
 
+@pytest.mark.release_only
 def test_a_trace_depends_on_its_seed_alone() -> None:
     """Not on how a process hashes strings."""
     environment = {**os.environ, "PYTHONHASHSEED": "1"}
@@ -111,6 +112,7 @@ def test_a_trace_depends_on_its_seed_alone() -> None:
     assert other.strip() == run_seed(1, Failing.ALL).digest
 
 
+@pytest.mark.release_only
 def test_the_short_way_of_a_refresh_has_the_result_of_the_long_one(monkeypatch) -> None:
     short = run_seed(1, Failing.ALL).digest
     monkeypatch.setattr(View, "_all_count_as_before", lambda _: False)

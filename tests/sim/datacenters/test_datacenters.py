@@ -70,6 +70,7 @@ FAULTS: dict[str, Callable[[Datacenters, Site], None]] = {
 }
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_faulty_gateway_on_each_side(fault: str) -> None:
     """Rules 1 and 4: no event, and no delay."""
@@ -287,6 +288,7 @@ def test_a_host_dies_and_returns() -> None:
     assert told(watch) == ["- web/w1@a node-down", "+ web/w3@a registered"]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("fault", ["pause", "hold_up"])
 def test_queued_heartbeats_bring_no_dead_host_back(fault: str) -> None:
     """Rule 5: a gateway reads them after the other one has reported the death."""

@@ -197,6 +197,7 @@ def test_two_that_start_together_choose_different_ports():
         assert first.port != second.port
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("door", "lists"),
     [("dns", dns_lists), ("http", http_lists), ("xds", lambda port, *_: xds_serves(port))],
@@ -210,6 +211,7 @@ def test_a_door_that_listens_but_has_not_heard_from_its_agent_is_not_ready(door,
             assert not lists(port, "web", 1)
 
 
+@pytest.mark.release_only
 def test_kill_9_leaves_no_process() -> None:
     """The kernel ends all children."""
     with started("dev", "1") as dev:
@@ -248,6 +250,7 @@ def test_with_a_command(scratch: Path) -> None:
     assert list(scratch.iterdir()) == []
 
 
+@pytest.mark.release_only
 def test_signals_are_passed_on_to_the_command(scratch: Path) -> None:
     """CMD decides how it ends, and everything ends with it."""
     script = "trap 'echo bye; exit 5' TERM; echo up; while :; do sleep 0.01; done"
@@ -260,6 +263,7 @@ def test_signals_are_passed_on_to_the_command(scratch: Path) -> None:
     assert list(scratch.iterdir()) == []
 
 
+@pytest.mark.release_only
 def test_a_reader_that_went_away_ends_it(scratch: Path) -> None:
     """`dev` stops at the next event, and leaves nothing."""
     with started("dev", "1") as dev:
@@ -327,6 +331,7 @@ print(b'datacenter="dc2",state="reachable"} 1' in urllib.request.urlopen(f"{door
 """
 
 
+@pytest.mark.release_only
 def test_a_command_in_two_datacenters(scratch: Path) -> None:
     ran = ctl("dev", "--datacenters", "2", "--http", "--", sys.executable, "-c", ABROAD)
 

@@ -402,3 +402,21 @@ def test_the_missing_extra_of_a_door_is_named(ask, tmp_path, monkeypatch, door):
     for words in (["--door", door], []):
         said = ask("install-units", "--root", str(tmp_path), *words).err
         assert f"discoagent-{door} would not start: absent is missing: run " in said
+
+
+def test_a_running_host_stops_its_units_before_their_removal(tmp_path, monkeypatch):
+    """The steps are only planned."""
+    monkeypatch.setattr(installation, "is_this_host", lambda _: True)
+    monkeypatch.setattr(installation, "BOOTED", tmp_path)
+    for name in ("discoagent.service", "discoagent-render@.service"):
+        place = installation.place_of(tmp_path, UNITS / name)
+        place.parent.mkdir(parents=True, exist_ok=True)
+        place.touch()
+
+    *stops, _, _, last = (it.target for it in installation.removal(tmp_path))
+
+    assert sorted(stops) == [
+        "systemctl disable --quiet --now discoagent.service",
+        "systemctl stop discoagent-render@*.service",
+    ]
+    assert last == "systemctl daemon-reload"

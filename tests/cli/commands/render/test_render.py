@@ -357,6 +357,7 @@ def test_an_edited_template_is_read_again(disco: Disco, out: Path) -> None:
         wait_until(lambda: out.read_text() == "# edited\n10.0.0.1:80\n")
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     "text",
     [
@@ -444,6 +445,7 @@ def test_an_address_with_a_zone_is_not_resolvable(disco, ask, out):
 EACH = "{{ service(it.service)[0].port }} {% endfor %}"
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("text", "loss"),
     [

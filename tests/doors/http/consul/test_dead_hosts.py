@@ -38,6 +38,7 @@ def brief(checks):
     return [(it["Node"], it["CheckID"], it["Status"]) for it in checks]
 
 
+@pytest.mark.release_only
 def test_the_routes_until_the_node_is_forgotten():
     with hosts(grace="0") as (cluster, door), ThreadPoolExecutor() as threads:
 
@@ -88,6 +89,7 @@ def wait_for_web(door, state):
     wait_until(lambda: [it["state"] for it in door.ask("/v1/instances").json] == [state])
 
 
+@pytest.mark.release_only
 @pytest.mark.doors
 @needs("consul")
 def test_consul_watch_reports_no_restart_or_leave():
@@ -104,6 +106,7 @@ def test_consul_watch_reports_no_restart_or_leave():
         assert reports() == [[]]
 
 
+@pytest.mark.release_only
 @pytest.mark.doors
 @needs("consul")
 def test_consul_watch_reports_a_death_and_a_return():

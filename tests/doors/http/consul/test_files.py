@@ -115,6 +115,7 @@ def test_a_command_runs_as_the_agent_and_a_stray_file_stops_nothing():
         assert [Path(it["file"]).name for it in disco.reload()["problems"]] == ["stray.json"]
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("more", "said"), [({}, ""), ({"x.hcl": "\nservice {"}, "x.hcl:2: this {")]
 )

@@ -117,6 +117,7 @@ def test_maintenance_of_an_instance_is_a_check(host, mode):
     assert (found.status, found.body) == (503, b"maintenance")
 
 
+@pytest.mark.release_only
 def test_the_checks_and_maintenance_of_another_node_wake_queries(pair):
     door, a, _ = pair
     paths = ["health/service/web?passing", "health/state/critical", "health/node/a"]

@@ -28,6 +28,7 @@ def test_a_new_instance_gets_calls_and_a_drained_one_none(fleet):
     assert callers.failures == {}
 
 
+@pytest.mark.release_only
 def test_a_canary_gets_its_share(fleet):
     """gRPC draws at random: the bounds fail by chance less than once in a million runs."""
     fleet.register("shop", A, weights={"passing": 19, "warning": 1})
@@ -44,6 +45,7 @@ def test_a_canary_gets_its_share(fleet):
         assert 18 <= found[f"127.0.0.1:{B}"] <= 90, client
 
 
+@pytest.mark.release_only
 def test_a_change_of_weights_loses_no_call(fleet):
     """Each change moves an endpoint to another locality, and the last two replace the only one."""
     callers = fleet.calling("moved", [A, B])
@@ -61,6 +63,7 @@ def test_a_change_of_weights_loses_no_call(fleet):
     assert callers.failures == {}
 
 
+@pytest.mark.release_only
 def test_a_rolling_restart_loses_no_call(fleet):
     def run(port):
         flags = ["--port", port, "--address", "127.0.0.1", "--drain", "1s"]
@@ -82,6 +85,7 @@ def test_a_rolling_restart_loses_no_call(fleet):
     assert callers.failures == {}
 
 
+@pytest.mark.release_only
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
     ("absence", "options", "within"), [(1, LONG_BACKOFF, DEADLINE), in_soak(90, {}, 2)]
@@ -114,6 +118,7 @@ def test_grpcio_calls_a_returning_instance_without_backoff(fleet, absence, optio
     assert canary.failures == {}
 
 
+@pytest.mark.release_only
 def test_a_failing_instance_is_ejected_after_a_rolling_restart_of_three(fleet):
     callers = fleet.calling("trio", [A, B, C], ["grpcio", "grpc-js"], timeout=1)
     for port in (A, B, C):
@@ -128,6 +133,7 @@ def test_a_failing_instance_is_ejected_after_a_rolling_restart_of_three(fleet):
     assert callers.failures.keys() == {"grpcio", "grpc-js"}
 
 
+@pytest.mark.release_only
 def test_a_hung_instance_of_four_spoils_few_calls(fleet):
     """20 s include its return after the first ejection. Without ejection it spoils a quarter."""
     [caller] = fleet.calling("hung", PORTS, ["grpcio"], timeout=1)
@@ -142,6 +148,7 @@ def test_a_hung_instance_of_four_spoils_few_calls(fleet):
     assert patient.failures == {}, "the example for Envoy must not cut a long call"
 
 
+@pytest.mark.release_only
 @pytest.mark.parametrize("others", [[B], [B, C]], ids=["of two", "of three"])
 def test_the_last_instance_is_not_kept_ejected(fleet, others):
     """One of two is never ejected, and one of three returns when another one goes."""

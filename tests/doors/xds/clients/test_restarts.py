@@ -11,6 +11,7 @@ pytestmark = pytest.mark.doors
 A, B, C, D = PORTS
 
 
+@pytest.mark.release_only
 def test_restarts_of_the_agents_and_of_the_door(own_fleet):
     fleet = own_fleet
     callers = fleet.calling("web", [A, B])
