@@ -1,16 +1,15 @@
-"""Lists the tests that ran in no step of `.ci/run`, and fails if there are any.
+"""Lists the tests that ran in no step of `.ci/run release`, and fails if there are any.
 
-Usage: unrun_tests.py LABS LISTING REPORT...
+Usage: unrun_tests.py LISTING REPORT...
 
-LABS is `yes` if namespaces could be made, LISTING is pytest's list of all tests, and each REPORT
-is a JUnit file.
+LISTING is pytest's list of the tests that must run, and each REPORT is a JUnit file.
 """
 
 import re
 import sys
 from xml.etree import ElementTree as ET
 
-labs, listing, *reports = sys.argv[1:]
+listing, *reports = sys.argv[1:]
 ran, skipped = set(), {}
 for case in (it for path in reports for it in ET.parse(path).iter("testcase")):
     name = f"{case.get('classname')}::{case.get('name')}"
@@ -30,4 +29,4 @@ never = sorted(skipped.keys() - ran)
 for name in never:
     print(f"{name}: {skipped[name]}")
 print(f"{len(never)} of {len(ran) + len(never)}")
-sys.exit(labs == "yes" and bool(never))  # with namespaces, all else was provided for
+sys.exit(bool(never))
