@@ -21,6 +21,8 @@ for case in (it for path in reports for it in ET.parse(path).iter("testcase")):
 selected = {name.partition("[")[0] for name in (*ran, *skipped)}
 with open(listing, encoding="utf-8") as lines:
     listed = re.findall(r"(?m)^(tests/\S+?)[.]py(::\w+)?::(\w+)", lines.read())
+if not listed:
+    sys.exit(f"{listing} lists no test")
 for path, within, function in listed:
     name = f"{path.replace('/', '.')}{within.replace('::', '.')}::{function}"
     if name not in selected:

@@ -11,19 +11,26 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.project import ROOT
-from tests.tiers import deselect, has_quick_tests, is_thorough
+from tests.collection import OWN_RUNS
+from tests.house.project import ROOT, shown
+from tests.tiers import deselect, has_quick_tests, is_thorough, mark_of_file
 
 TABLE = "tests/changed/table.txt"
 WHOLE, QUICK = "<whole>", "<quick>"  # in place of the names of a file's tests
+# The tests of files that are not Python, where those of their folder would miss the most.
+UNTRACED = {
+    "README.md": ("tests/house/test_tidy.py", "tests/manual/test_links.py"),
+    "discoagent/doors/dashboard/*.js": ("tests/doors/dashboard/test_logic.py",),
+    "systemd/*": ("tests/agent/test_systemd_units.py", "tests/cli/commands/install/test_units.py"),
+}
 
 
 def changed_files(root):
     """Return the files that differ from `HEAD`, and the new ones."""
     found = []
     for words in (
-        "diff --name-only --no-renames --relative HEAD",
         "ls-files -o --exclude-standard",
+        "diff --name-only --no-renames --relative HEAD",
     ):
         try:
             done = subprocess.run(["git", *words.split(), "-z"], cwd=root, capture_output=True)  # noqa: PLW1510
@@ -37,12 +44,12 @@ def changed_files(root):
 
 
 def read_table(root):
-    """Return the tests of each source file, as `FILE` or `FILE::FUNCTION`."""
-    table, tests = {}, []
-    for line in (root / TABLE).read_text(encoding="utf-8").splitlines():
-        if line.startswith(" "):
+    """Return the tests of each source file, as `FILE` or `FILE::FUNCTION`. Skip other lines."""
+    table, tests, path = {}, [], root / TABLE
+    for line in path.read_text(encoding="utf-8").splitlines() if path.exists() else ():
+        if line.startswith(" tests/"):
             tests.append(line.strip())
-        else:
+        elif line.startswith("discoagent/"):
             tests = table.setdefault(line, [])
     return table
 
@@ -51,7 +58,8 @@ def selection(root, files):
     """Return the names of the tests to run for these files, by their test file."""
     table, selected = read_table(root), {}
     for file in files:
-        recorded = [it.partition("::")[::2] for it in table.get(file, ())]
+        named = next((UNTRACED[it] for it in UNTRACED if Path(file).full_match(it)), ())
+        recorded = [it.partition("::")[::2] for it in table.get(file, named)]
         tests = [(path, name or WHOLE) for path, name in recorded if _exists(root / path, name)]
         if not tests and Path(file).full_match("tests/**/test_*.py"):
             tests = [(file, WHOLE)] * (root / file).exists()
@@ -63,9 +71,11 @@ def selection(root, files):
 
 
 def _exists(path, function):
-    if not path.exists():
+    if not path.is_file():
         return False
-    return not function or re.search(rf"\b{function}\b", path.read_text(encoding="utf-8"))
+    return not function or re.search(
+        rf"\b{re.escape(function)}\b", path.read_text(encoding="utf-8")
+    )
 
 
 def _of_folder(root, file):
@@ -98,6 +108,13 @@ def pytest_configure(config):
         pytest.exit("no file with tests differs from HEAD", pytest.ExitCode.OK)
     config.args = sorted(map(str, selected()))
     config.args_source = pytest.Config.ArgsSource.ARGS
+
+
+def pytest_report_collectionfinish(config):
+    if not config.option.changed or config.option.markexpr not in config.getini("addopts"):
+        return []
+    marks = {path: mark_of_file(path) for path in selected()}
+    return [f"{shown(it)} runs only with `-m {marks[it]}`" for it in marks if marks[it] in OWN_RUNS]
 
 
 def pytest_collection_modifyitems(config, items):

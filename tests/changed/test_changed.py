@@ -14,9 +14,11 @@ from tests.changed.recorder import Trace
 TREE = {
     TABLE: """\
 discoagent/a/known.py
+
+a damaged line
  tests/a/test_quick.py
  tests/a/test_slow.py::test_one
- tests/a/test_slow.py::test_gone
+ tests/a/test_slow.py::test_gone(
 discoagent/a/stale.py
  tests/a/test_gone.py
  tests/a/test_slow.py::test_on
@@ -25,6 +27,7 @@ discoagent/a/stale.py
     "tests/a/test_slow.py": "pytestmark = pytest.mark.thorough\ndef test_one(): ...",
     "tests/examples/test_it.py": "",
     "tests/house/test_it.py": "",
+    "tests/agent/test_systemd_units.py": "",
 }
 OF_THE_FOLDER = {"a/test_quick.py": {QUICK}}
 
@@ -47,11 +50,18 @@ def root(tmp_path):
         ("tests/a/test_slow.py", {"a/test_slow.py": {WHOLE}}),
         ("tests/a/test_deleted.py", {}),
         ("examples/web.py", {"examples/test_it.py": {QUICK}}),
-        ("README.md", {"house/test_it.py": {QUICK}}),
+        ("systemd/discoagent.service", {"agent/test_systemd_units.py": {WHOLE}}),
+        ("pyproject.toml", {"house/test_it.py": {QUICK}}),
     ],
 )
 def test_the_tests_of_a_file(root, file, expected):
     assert selection(root, [file]) == {root / "tests" / it: expected[it] for it in expected}
+
+
+def test_without_a_table_a_source_file_gets_its_folder(root):
+    (root / TABLE).unlink()
+
+    assert selection(root, ["discoagent/a/known.py"]) == {root / "tests/a/test_quick.py": {QUICK}}
 
 
 @pytest.mark.thorough
