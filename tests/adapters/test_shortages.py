@@ -45,7 +45,6 @@ print("threads", sum(it.is_alive() for it in starts))
 """
 
 
-@pytest.mark.release_only
 @pytest.mark.parametrize("shortage", ["threads", "0", in_soak("1"), in_soak("2")])
 def test_each_call_of_a_layer(agent, shortage):
     run_story("layer_calls", agent.socket, shortage)
@@ -60,7 +59,6 @@ def test_a_job_is_offered_after_the_shortage(agent):
     assert shortages.NO_THREAD in run_story("handover", agent.socket)
 
 
-@pytest.mark.release_only
 @each_shortage
 @each_site
 def test_a_manager_listens_after_the_shortage(agent, kind, shortage):
@@ -69,7 +67,6 @@ def test_a_manager_listens_after_the_shortage(agent, kind, shortage):
     assert (shortages.NO_DESCRIPTOR in output) == (shortage == "0")
 
 
-@pytest.mark.release_only
 @each_shortage
 @each_site
 def test_an_emit(agent, kind, shortage):
@@ -106,7 +103,6 @@ class Answering(BaseHTTPRequestHandler):
         pass
 
 
-@pytest.mark.release_only
 @pytest.mark.parametrize(
     "library", ["requests", "httpx", "httpx-async", in_soak("httpx2"), in_soak("httpx2-async")]
 )

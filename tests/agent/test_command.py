@@ -79,7 +79,6 @@ def test_a_flag_that_is_not_there(flag: str) -> None:
     assert flag not in ran("--help").stdout
 
 
-@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("flag", "sentence"),
     [

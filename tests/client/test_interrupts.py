@@ -82,7 +82,6 @@ def test_a_client_works_after_an_interrupted_call(agent: AgentProcess, name: str
         assert count > 50
 
 
-@pytest.mark.release_only
 def test_a_handler_closes_the_client_within_an_update(agent: AgentProcess) -> None:
     """The instance is gone when `close` returns, because the handler may never return."""
 

@@ -138,7 +138,6 @@ def cases():
             yield pytest.param(kind, free, before, marks=pytest.mark.soak)
 
 
-@pytest.mark.release_only
 @pytest.mark.parametrize(("kind", "shortage", "before"), list(cases()))
 def test_each_call(agent, kind, shortage, before):
     argv = [sys.executable, "-m", "tests.client.shortage_calls", kind, agent.socket, shortage]
@@ -199,7 +198,6 @@ def test_a_client_without_a_free_descriptor_registers_again_after_a_restart():
                 wait_until(lambda: raw.list("restored"))
 
 
-@pytest.mark.release_only
 @pytest.mark.parametrize("shortage", ["threads", "0", in_soak("3")])
 def test_an_agent_for_tests_leaves_nothing(shortage):
     with scratch_directory() as directory:

@@ -42,7 +42,6 @@ def test_without_its_extra() -> None:
     assert text.startswith("discoagent-http: aiohttp is missing: run ")
 
 
-@pytest.mark.release_only
 def test_the_agent_and_discoctl_need_no_extra() -> None:
     """They run where none is installed, and so import none."""
     extras = "import sys; sys.modules |= dict.fromkeys(['aiohttp', 'dns', 'jinja2'])\n"

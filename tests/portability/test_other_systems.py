@@ -24,7 +24,6 @@ def run(platform, code, *arguments):
     return done
 
 
-@pytest.mark.release_only
 @EACH_SYSTEM
 def test_every_public_module_imports(platform):
     reference = (PACKAGE / "manual/python.md").read_text()
@@ -58,7 +57,6 @@ def test_a_program_says_that_it_needs_linux(module, words, code):
     assert (done.returncode, "the agent needs Linux" in line) == (code, True)
 
 
-@pytest.mark.release_only
 @pytest.mark.parametrize(
     ("words", "shown"),
     [("manual python", "On macOS and Windows"), ("--help", "deregister"), ("version", "discoctl")],

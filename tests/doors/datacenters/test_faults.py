@@ -60,7 +60,6 @@ def test_stale_then_unreachable_then_back():
         assert (len(found.json), index_of(found) >= index) == (1, True)
 
 
-@pytest.mark.release_only
 def test_no_name_is_denied_while_no_gateway_answers():
     """The agent has never heard which datacenters there are."""
     with east_and_west() as east:
@@ -72,7 +71,6 @@ def test_no_name_is_denied_while_no_gateway_answers():
     assert codes == [dns.rcode.SERVFAIL] * 3
 
 
-@pytest.mark.release_only
 def test_queries_wait_for_an_agent_that_restarts():
     """They are asked all the time, so that some meet each step of its end and of its start."""
     names = ("web.service.west", "web.query", "a.node.west")

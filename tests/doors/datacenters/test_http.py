@@ -200,7 +200,6 @@ def settled(door, path):
     return index_of(door.ask(f"/v1/{path}?dc=west&index={index}&wait=100ms")) == index and index
 
 
-@pytest.mark.release_only
 def test_blocking_queries_wake_for_their_change_alone(east, patient):
     for name in ("one", "two"):
         east.export(name, port=1)

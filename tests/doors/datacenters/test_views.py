@@ -92,7 +92,6 @@ def test_a_failover_from_local_instances_prepares_for_a_cut(fresh):
         wait_until(lambda it=ask: "10.2.0.1" in str(it()))
 
 
-@pytest.mark.release_only
 def test_a_cached_failover_is_kept_warm_at_intervals(east):
     agent = east.sites["east"]["a"].socket
     with DnsDoor(agent, module="tests.doors.datacenters.often_warm") as door:
