@@ -126,8 +126,9 @@ async def handover(socket):
     station.SWEEP_SECONDS_MAX = 0.05
     busy, free = layers(socket, 2)
     await rest(busy, "thumbs")
-    await until(lambda: all(it.name != "discoagent-offer" for it in threading.enumerate()))
     with no_threads():
+        # Only now, because the thread for the last job may start after that was received.
+        await until(lambda: all(it.name != "discoagent-offer" for it in threading.enumerate()))
         await busy.send("thumbs", numbered(1))
 
     assert await free.receive("thumbs") == numbered(1)
