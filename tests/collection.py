@@ -18,13 +18,18 @@ OWN_RUNS = ("doors", "lab", "mutants", "releases", "soak")  # the default run le
 # The clients of one of these files take most of two cores. Several files at once starve their own
 # clients, and the browsers of other tests.
 SERIAL = "tests/doors/xds/clients/"
-WAITING = re.compile(r"tests/lab/(?!test_service|test_installing)")  # files without systemd
+BOOTING = ("test_service", "test_installing")  # how the lab's files with systemd begin
 
 
 @functools.cache
 def names(path: Path, mark: str) -> bool:
     """Does the file have the mark in its text or in its name?"""
     return mark in path.stem or f"mark.{mark}" in path.read_text(encoding="utf-8")
+
+
+def boots(path: Path) -> bool:
+    """Do the hosts of this file of the lab run systemd?"""
+    return path.name.startswith(BOOTING)
 
 
 def required_marks(expression: str) -> list[str]:
@@ -55,6 +60,10 @@ def pytest_itemcollected(item: pytest.Item) -> None:
             )
 
 
+def _mostly_waits(scope: str) -> bool:
+    return scope.startswith("tests/lab/") and not boots(Path(scope))
+
+
 class Scheduler(LoadScopeScheduling):
     """Treats the files below `SERIAL` as one unit of work, and spreads the lab's load.
 
@@ -64,7 +73,7 @@ class Scheduler(LoadScopeScheduling):
 
     def _assign_work_unit(self, node):
         if self.nodes.index(node) >= usable_cores():
-            scope = next(filter(WAITING.match, self.workqueue), next(iter(self.workqueue)))
+            scope = next(filter(_mostly_waits, self.workqueue), next(iter(self.workqueue)))
             self.workqueue.move_to_end(scope, last=False)
         super()._assign_work_unit(node)
 

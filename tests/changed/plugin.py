@@ -62,7 +62,7 @@ def selection(root, files):
         recorded = [it.partition("::")[::2] for it in table.get(file, named)]
         tests = [(path, name or WHOLE) for path, name in recorded if _exists(root / path, name)]
         if not tests and Path(file).full_match("tests/**/test_*.py"):
-            tests = [(file, WHOLE)] * (root / file).exists()
+            tests = [(file, WHOLE)] if (root / file).exists() else []
         elif not tests:
             tests = [(str(it.relative_to(root)), QUICK) for it in _of_folder(root, file)]
         for path, name in tests:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.collection import boots
 from tests.lab import booted, netlab
 from tests.lab.waiting import DEADLINE
 
@@ -27,14 +28,10 @@ LONGEST = (
 )
 
 
-def _boots(path: Path) -> bool:
-    return path.name.startswith("test_service")
-
-
 @pytest.fixture(autouse=True)
 def lab_can_be_made(request: pytest.FixtureRequest) -> None:
     """Skip the test where the machine has no labs, or no systemd for those that boot it."""
-    if lacking := netlab.missing() + (booted.missing() if _boots(request.node.path) else []):
+    if lacking := netlab.missing() + (booted.missing() if boots(request.node.path) else []):
         pytest.skip(f"missing: {', '.join(lacking)}")
 
 
@@ -42,7 +39,7 @@ def lab_can_be_made(request: pytest.FixtureRequest) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Let a lab test take longer than any of its deadlines; begin with the longest and busiest."""
     places = {HERE / name: place for place, name in enumerate(LONGEST)}
-    items.sort(key=lambda it: (places.get(it.path, len(places)), not _boots(it.path)))
+    items.sort(key=lambda it: (places.get(it.path, len(places)), not boots(it.path)))
     for item in items:
         if item.path.parent == HERE and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(3 * DEADLINE))

@@ -8,11 +8,11 @@ from importlib import import_module
 VARIABLE = "DISCO_TEST_CONSTANTS"  # a tuple of the program and the constants
 
 
-def set_constants(constants):
-    """Set each constant, whose name is its path below `discoagent`. An unknown name is an error."""
+def set_constants(constants, package="discoagent"):
+    """Set each constant, whose name is its path below the package. An unknown name is an error."""
     for path, value in constants.items():
         module, _, name = path.rpartition(".")
-        owner = import_module(f"discoagent.{module}")
+        owner = import_module(f".{module}", package)
         getattr(owner, name)
         setattr(owner, name, value)
 

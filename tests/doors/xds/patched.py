@@ -2,16 +2,12 @@
 
 import sys
 from ast import literal_eval
-from importlib import import_module
 
 from discoagent.doors.xds import server
 from discoagent.doors.xds.__main__ import main
+from tests.agent.programs.with_constants import set_constants
 
 if __name__ == "__main__":
-    for path, value in literal_eval(sys.argv.pop(1)).items():
-        name, _, constant = path.rpartition(".")
-        module = import_module(f".{name}", "discoagent.doors.xds")
-        assert hasattr(module, constant)
-        setattr(module, constant, value)
+    set_constants(literal_eval(sys.argv.pop(1)), "discoagent.doors.xds")
     server.may_ask = lambda _: lambda host: host != "127.0.0.66"
     main()
