@@ -14,6 +14,7 @@ metas        tracks the metas of a channel
 removals     removes metas in batches
 admission    the order in which the requests of a crowd are worked on
 logouts      closes the sockets of an id; `disconnect` publishes the signal for that
+late_logouts retries a signal that the agent did not get
 hub          what all sockets of a server share
 outbox       the frames that one socket has not sent yet
 deadline     a timeout for each step of a loop, without a timer for each

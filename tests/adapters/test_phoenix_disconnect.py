@@ -2,6 +2,9 @@
 
 import asyncio
 import signal
+import subprocess
+import sys
+import threading
 
 import pytest
 
@@ -9,10 +12,10 @@ from discoagent.adapters.phoenix import disconnect
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
-from discoagent.phoenix import hub
+from discoagent.phoenix import hub, late_logouts
 from discoagent.phoenix.logouts import LOGOUT_TOPIC
 from tests.adapters.presence_app import agent, disco  # noqa: F401
-from tests.waiting import DEADLINE
+from tests.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.thorough
 
@@ -32,6 +35,10 @@ def log_out(request):
                 await disconnect(client, socket_id)
 
     return call
+
+
+def senders():
+    return {it for it in threading.enumerate() if it.name == "discoagent-logouts"}
 
 
 async def test_each_call_adds_a_meta_that_outlives_its_client(agent, disco, log_out):
@@ -61,8 +68,10 @@ def test_a_closed_client_is_refused(disco):
 @pytest.mark.parametrize("require", [True, False])
 async def test_the_error_names_an_absent_agents_socket(tmp_path, monkeypatch, log_out, require):
     monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 0.2)
+    monkeypatch.setattr(late_logouts, "LATE_SECONDS", 0)
     with pytest.raises(AgentUnavailable, match=r"no\.sock"):
         await log_out(tmp_path / "no.sock", 1, require=require)
+    await until(lambda: not senders())
 
 
 async def test_it_waits_for_an_absent_agent(agent, disco, tmp_path, log_out):
@@ -91,3 +100,87 @@ async def test_a_short_client_timeout_does_not_end_the_wait(agent, disco, tmp_pa
     agent.signal(signal.SIGCONT)
     await call
     assert len(disco.presence(LOGOUT_TOPIC)[tmp_path.name]) == 1
+
+
+async def test_a_successful_call_starts_no_thread(agent, monkeypatch, log_out):
+    started = []
+    monkeypatch.setattr(late_logouts, "start_thread", lambda *it: started.append(it))
+    await log_out(agent.socket, "at once")
+    assert not started
+
+
+async def test_failed_logouts_are_sent_later_once_for_each_id(
+    agent, disco, tmp_path, monkeypatch, log_out
+):
+    monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 0.1)
+    one, two, stuck = (f"{name} {tmp_path.name}" for name in ("one", "two", "stuck"))
+    before = senders()
+    for socket, socket_id in [("absent", stuck), ("s", one), ("s", two), ("s", two)]:
+        with pytest.raises(AgentUnavailable):
+            await log_out(tmp_path / socket, socket_id)
+    assert len(senders() - before) == 2
+
+    (tmp_path / "s").symlink_to(agent.socket)
+    await until(lambda: len(senders() - before) == 1)
+    sent = disco.presence(LOGOUT_TOPIC)
+    assert [len(sent.get(it, ())) for it in (one, two, stuck)] == [1, 1, 0]
+
+    (tmp_path / "absent").symlink_to(agent.socket)
+    await until(lambda: senders() <= before)
+    assert stuck in disco.presence(LOGOUT_TOPIC)
+
+
+async def test_a_cancelled_logout_is_sent_later(agent, disco, tmp_path):
+    async with AsyncDisco(str(tmp_path / "s")) as client:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(disconnect(client, tmp_path.name), 0.1)
+
+    (tmp_path / "s").symlink_to(agent.socket)
+    await until(lambda: tmp_path.name in disco.presence(LOGOUT_TOPIC))
+
+
+async def test_a_logout_that_is_given_up_is_logged(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(late_logouts, "LATE_SECONDS", 0.1)
+    late = late_logouts.LateLogouts()
+    with pytest.raises(AgentUnavailable), late.retrying(str(tmp_path / "s"), "7", None):
+        raise AgentUnavailable("absent")
+    await until(lambda: "gave up a logout" in caplog.text)
+
+
+FORKS_AND_EXITS = """
+import contextlib, os, sys, threading
+from discoagent import AgentUnavailable, Disco
+from discoagent.adapters.phoenix import disconnect
+from discoagent.phoenix import hub
+
+hub.AGENT_WAIT_SECONDS = 0.1
+absent, agent, name = sys.argv[1:]
+
+def fail(socket_id):
+    with contextlib.suppress(AgentUnavailable):
+        disconnect(Disco(absent), socket_id)
+
+fail(f"parent {name}")
+if os.fork():
+    sys.exit()
+sys.stdin.readline()
+fail(f"child {name}")
+os.symlink(agent, absent)
+for thread in threading.enumerate():
+    if thread.name == "discoagent-logouts":
+        thread.join()
+"""
+
+
+def test_a_process_exits_with_logouts_pending_and_its_child_sends_only_its_own(
+    agent, disco, tmp_path
+):
+    name = tmp_path.name
+    argv = [sys.executable, "-c", FORKS_AND_EXITS, tmp_path / "s", agent.socket, name]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        try:
+            assert parent.wait(DEADLINE) == 0
+            parent.communicate(b"\n", DEADLINE)  # until the child has ended
+        finally:
+            parent.kill()
+    assert [it for it in disco.presence(LOGOUT_TOPIC) if name in it] == [f"child {name}"]

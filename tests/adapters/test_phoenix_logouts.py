@@ -1,8 +1,10 @@
 """`on_connect` and `disconnect`, against real agents."""
 
 import asyncio
+import math
 import signal
 import sys
+import time
 from contextlib import AsyncExitStack, suppress
 
 import pytest
@@ -11,7 +13,7 @@ from discoagent.adapters import phoenix
 from discoagent.adapters.phoenix import PresenceApp, disconnect
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
-from discoagent.errors import Refused
+from discoagent.errors import AgentUnavailable, Refused
 from discoagent.phoenix import hub, logouts
 from discoagent.phoenix.logouts import LOGOUT_TOPIC
 from tests.adapters.presence_app import SECRET, agent, app, authorize, disco, on_connect  # noqa: F401
@@ -303,3 +305,61 @@ async def test_a_host_that_returns_after_a_long_downtime_closes_no_later_login(m
                     await disconnect(far, 2)
                     await marker.close_code()
                     await new.beat()
+
+
+async def test_a_sign_out_while_the_agent_is_away_closes_only_that_users_sockets(monkeypatch):
+    with Cluster("a") as cluster:
+        async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as disco:
+            app = PresenceApp(authorize, on_connect=on_connect, disco=disco, idle=4 * DEADLINE)
+            async with connected(app, user="7") as own, connected(app, user="8") as other:
+                await asyncio.to_thread(cluster["a"].stop)
+                with monkeypatch.context() as patch:
+                    patch.setattr(hub, "AGENT_WAIT_SECONDS", 0.1)
+                    with pytest.raises(AgentUnavailable):
+                        await disconnect(disco, 7)
+                await asyncio.to_thread(cluster.start, "a")
+                assert await own.close_code() == 1001
+                await other.beat()
+
+
+@pytest.mark.timeout(3 * DEADLINE)
+async def test_after_an_outage_that_a_logout_may_not_outlast_all_tabs_sign_in_again(monkeypatch):
+    skipped = 0
+    for module in (logouts, phoenix):
+        monkeypatch.setattr(module, "monotonic", lambda: time.monotonic() + skipped)
+
+    async def outage(seconds):
+        nonlocal skipped
+        await asyncio.to_thread(cluster["a"].stop)
+        await until(lambda: all(it._away_since < math.inf for it in app._logouts.values()))
+        skipped += seconds
+        await asyncio.to_thread(cluster.start, "a")
+
+    async def open_tabs():
+        tabs = (connected(app, user=f"user{number}") for number in range(1_000))
+        return [await stack.enter_async_context(it) for it in tabs]
+
+    with Cluster("a", "b") as cluster:
+        async with AsyncExitStack() as stack:
+            near, far = [
+                await stack.enter_async_context(AsyncDisco(cluster[it].socket, timeout=DEADLINE))
+                for it in "ab"
+            ]
+            app, other_app = (
+                PresenceApp(authorize, on_connect=on_connect, disco=it, idle=4 * DEADLINE)
+                for it in (near, far)
+            )
+            elsewhere = await stack.enter_async_context(connected(other_app, user="user1"))
+            tabs = await open_tabs()
+
+            for number in range(2):  # short outages do not add up
+                await outage(200)
+                await disconnect(near, f"user{999 - number}")
+                await tabs.pop().close_code()
+                await tabs[0].beat()
+
+            await outage(271)
+            assert {await it.close_code() for it in tabs} == {1001}
+            for tab in await open_tabs():
+                await tab.beat()
+            await elsewhere.beat()
