@@ -32,10 +32,10 @@ def promtool(file):
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
-def evaluate(directory, inputs, expectations):
+def evaluate(directory, inputs, expectations, sample_seconds=STEP):
     """Run the shipped rules on these series, and require the expected results of queries."""
-    step = f"{STEP}s"
-    test = {"interval": step, "input_series": inputs, "promql_expr_test": expectations}
+    step, interval = f"{STEP}s", f"{sample_seconds}s"
+    test = {"interval": interval, "input_series": inputs, "promql_expr_test": expectations}
     file = {"rule_files": [f"{FOLDER}/alerts.yml"], "evaluation_interval": step, "tests": [test]}
     (directory / "test.yml").write_text(json.dumps(file))
     promtool(directory / "test.yml")

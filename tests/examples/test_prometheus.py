@@ -14,6 +14,7 @@ from tests.examples.alert_rules import (
     evaluate,
     expectation,
     promtool,
+    selector,
     series,
 )
 from tests.manual.documents import MANUAL
@@ -230,6 +231,38 @@ def test_a_datacenter_stays_unreachable_without_a_gateway_unless_retired(
         lost["here"] = None  # the label of the targets, in the alert for the unobserved cluster
 
     timeline.check(tmp_path, "datacenter", lost, [*planned, "own"])
+
+
+@pytest.mark.doors
+def test_a_missed_service_is_reported_unless_no_scrape_of_its_cluster_succeeds(tmp_path):
+    """Each scrape comes 5 s after an evaluation. Faults begin after 5 minutes."""
+    inputs, end = [], 1_800
+
+    def add(metric, job, value, **labels):
+        words = (f"_ {value(second)} _" for second in range(5, end, STEP))
+        name = metric + selector({"job": f"discoagent-{job}", **labels})
+        inputs.append({"series": name, "values": " ".join(words)})
+
+    def until_fault(afterwards):
+        return lambda second: 1 if second < 300 else afterwards
+
+    usable, misses = "discoagent_service_usable_instances", "discoagent_lookups_total"
+    add("up", "cluster-blind", until_fault(0), instance="a")
+    add(usable, "cluster-blind", until_fault("stale"), instance="a", service="healthy")
+    add("discoagent_followers", "agents-blind", lambda _: 1, service="healthy")
+
+    add("up", "cluster", lambda _: 1, instance="a")
+    add("up", "cluster", until_fault(0), instance="b", rack="its own label")
+    add(usable, "cluster", until_fault(0), instance="a", service="followed")
+    add("discoagent_followers", "agents", lambda _: 1, service="followed")
+    add(misses, "agents", lambda second: second // 300, service="by-cron", found="false")
+    add(misses, "agents", lambda second: int(second > 300), service="once", found="false")
+
+    firing = 'count_over_time(ALERTS{{alertstate="firing", alertname=~".*Missed"}}[{}s])'.format
+    lasting = [{"service": "followed"}, {"service": "by-cron"}]
+    queries = firing(end), f"{firing(600)} == {600 // STEP}"
+    expected = [expectation(f"group by (service) ({it})", end + 1, lasting) for it in queries]
+    evaluate(tmp_path, inputs, expected, sample_seconds=5)
 
 
 @pytest.mark.doors
