@@ -3,7 +3,7 @@
 import re
 
 from discoagent.agent.host import credentials
-from discoagent.agent.host.credentials import ClientCredentials
+from discoagent.agent.host.credentials import NOBODY, ClientCredentials
 from discoagent.agent.lookups.table import Origin
 
 # Scopes, and the transient services of systemd-run, get a new name each time.
@@ -13,9 +13,16 @@ _is_stable = re.compile(r"[A-Za-z_.-]+").fullmatch
 
 
 def origin_of(asker: ClientCredentials) -> Origin:
-    """Return the systemd service of a client, or else its uid. May raise DiscoError."""
+    """Return the systemd service of a client, or else its user. May raise DiscoError."""
     unit = credentials.unit(asker.pid) if asker.pid else None
-    return label_of(unit or "") or asker.uid
+    return label_of(unit or "") or user_of(asker)
+
+
+def user_of(asker: ClientCredentials) -> Origin:
+    """Return a client's uid; for a container a text, as this host's name for it is a stranger's."""
+    if not asker.in_container:
+        return asker.uid
+    return "container" if asker.uid == NOBODY else f"container (uid {asker.uid})"
 
 
 def label_of(unit: str) -> str | None:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from discoagent.model.lookups import Via
 
 Origin = str | int
-"""A systemd unit, a uid, or an empty text if the caller is not known."""
+"""A systemd unit, a container, a uid, or an empty text if the caller is not known."""
 
 
 class Key(NamedTuple):

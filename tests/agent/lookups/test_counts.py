@@ -5,9 +5,11 @@ import tracemalloc
 
 import pytest
 
+from discoagent.agent.host import credentials
+from discoagent.agent.host.credentials import NOBODY, ClientCredentials
 from discoagent.agent.lookups import counts as limits
 from discoagent.agent.lookups.counts import Counts
-from discoagent.agent.lookups.origins import label_of
+from discoagent.agent.lookups.origins import label_of, origin_of
 from discoagent.agent.lookups.table import Key
 from discoagent.client.lookups import UNKNOWN_NAMES_MAX, LookupBatch
 from discoagent.client.prometheus import LookupMetrics, exposition
@@ -155,3 +157,19 @@ def test_a_caller_stays_text_in_the_metrics():
     assert exposition(metrics.families()).splitlines()[2:] == [
         r'discoagent_followers{service="web",via="socket",caller="a\\x2d\"}\n"} 1'
     ]
+
+
+@pytest.mark.parametrize(
+    ("uid", "in_container", "unit", "origin"),
+    [
+        (1000, True, "libpod-1f.scope", "container (uid 1000)"),
+        (NOBODY, True, None, "container"),  # its root
+        (1000, True, "shop.service", "shop.service"),
+        (1000, False, "session-1.scope", 1000),
+    ],
+)
+def test_a_container_is_not_named_after_a_user_of_the_host(
+    monkeypatch, uid, in_container, unit, origin
+):
+    monkeypatch.setattr(credentials, "unit", lambda _: unit)
+    assert origin_of(ClientCredentials(uid, uid, 7, in_container)) == origin
