@@ -6,11 +6,11 @@ next push, so that peers would lose the causes.
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from discoagent.agent.registry.entries import Entries
-from discoagent.core.entry import Key, Kind
+from discoagent.core.entry import Entry, Key, Kind
 from discoagent.core.replica import Replica
 
 SLICE_ENTRIES = 250  # removed in one turn of the event loop
@@ -39,6 +39,10 @@ class EndedEntries:
             if len(instances) >= SLICE_ENTRIES:
                 self._budget = 0
             self._remove_slice()
+
+    def running_test(self) -> Callable[[Entry], bool] | None:
+        """Return a test that the entries in the queue fail; None if it is empty."""
+        return self._entries.owner_is_running if self._queue else None
 
     def close(self) -> None:
         """Drop the queue. The next start finds that these processes have ended."""

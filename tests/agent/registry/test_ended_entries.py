@@ -76,6 +76,33 @@ def test_a_successor_takes_the_place_of_an_instance_whose_removal_was_queued(sma
     in_world(story)
 
 
+def test_lists_leave_out_the_entries_that_await_their_removal():
+    one_slice = {"agent.registry.ended_entries.UNPUSHED_MAX": 0}  # it never begins a second one
+    with Cluster("b") as cluster, a_process() as process:
+        a, lifetime = cluster.start("a", constants=one_slice), ["process", process.pid]
+        with a.raw() as owner, Disco(a.socket, timeout=DEADLINE) as disco:
+            for number in range(ended_entries.SLICE_ENTRIES + 10):
+                owner.register("web", id=f"dead{number}", port=1, lifetime=lifetime)
+            owner.ask("track", topic="room", key="dead", lifetime=lifetime)
+            owner.ask("track", topic="room", key="live")
+            owner.register("web", id="process", port=2)
+            owner.register("web", id="static", port=2, lifetime=["static"])
+            disco.register("web", id="lease", port=2, ttl="1h")
+            with Disco(cluster["b"].socket, timeout=DEADLINE) as peer:
+                peer.register("web", id="remote", port=2, wait_seen="all")
+                end(process)
+                wait_until(lambda: a.status()["instances"]["local"] == 13)
+
+                assert {it.id for it in disco.list("web")} == {
+                    "process",
+                    "static",
+                    "lease",
+                    "remote",
+                }
+                assert disco.resolve("web").port == 2
+                assert list(disco.presence("room")) == ["live"]
+
+
 def test_a_small_process_does_not_wait_for_a_large_one(small_slices):
     async def story(world):
         with a_process() as large, a_process() as small:
