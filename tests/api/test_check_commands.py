@@ -12,6 +12,9 @@ NOISY = "sh -c 'echo out; echo err >&2; exit 1'"
 @pytest.mark.parametrize(
     "line",
     [
+        "echo ready &>/dev/null",
+        f"{NOISY} &> log",
+        f"{NOISY} &>> log",
         "false &>/dev/null || exit 2",
         f"{NOISY} &>log || exit 2",
         f"{NOISY}&> log || exit 2",
@@ -38,5 +41,6 @@ def test_a_line_for_the_shell_means_what_it_does_in_bash(tmp_path, line):
     assert outcome("ours", words(line)) == outcome("bash", ["bash", "-c", line])
 
 
-def test_a_line_without_a_shell_keeps_it_as_an_argument():
-    assert words("grep &>/dev/null file") == ["grep", "&>/dev/null", "file"]
+@pytest.mark.parametrize("word", ["'&>/dev/null'", "\\&>/dev/null", "&>5", "a&>/b"])
+def test_what_is_no_redirection_stays_an_argument(word):
+    assert words(f"grep {word} file")[::2] == ["grep", "file"]
