@@ -3,7 +3,7 @@
 An agent that lacks its peers loses the instances of other nodes, although clients may still
 reach them. So an instance whose removal the agent has only inferred is kept as a fallback, until a
 fresh status confirms that the agent has its peers. A removal that the instance's own node has
-announced applies at once.
+announced applies at once, and so does a pause.
 """
 
 import asyncio
@@ -17,7 +17,8 @@ from discoagent.core.entry import CauseWord
 from discoagent.doors.follower import Follower
 from discoagent.doors.xds import reports
 from discoagent.errors import DiscoError
-from discoagent.model.instance import Event, JsonView, row_of
+from discoagent.model.instance import Event, Instance, JsonView, row_of
+from discoagent.model.pauses import Pauses
 from discoagent.model.peer_counts import PeerCounts
 from discoagent.model.rows import NAME, Row
 
@@ -34,6 +35,7 @@ class Retention:
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
         self._kept: dict[str, dict[RowKey, Row]] = {}  # by service
+        self._pauses = Pauses()  # read only while instances are kept
         self._cut_off_until = -inf
         self._changed: set[str] = set()
         self._has_changes, self._has_removals = asyncio.Event(), asyncio.Event()
@@ -50,7 +52,10 @@ class Retention:
 
     def lost_rows(self, service: str) -> list[Row]:
         """Return the instances of a service that are kept although the agent has lost them."""
-        return list(self._kept.get(service, {}).values())
+        rows = list(self._kept.get(service, {}).values())
+        if not self._pauses.selectors:
+            return rows
+        return [it for it in rows if not self._pauses.selects(Instance.from_row(it))]
 
     def spellings(self, service: str) -> set[str]:
         """Return the names under which the instances of a service are registered."""
@@ -85,11 +90,23 @@ class Retention:
             self._has_removals.clear()
             if self._was_cut_off(self._follower.status):
                 reports.retained(sum(map(len, self._kept.values())))
-                continue
-            reports.retained(0)
+                step = self._read_pauses
+            else:
+                reports.retained(0)
+                step = self._confirm_removals
             if self._kept:
                 with suppress(DiscoError):  # the door logs that the agent is away
-                    await self._confirm_removals()
+                    await step()
+            else:
+                self._pauses = Pauses()
+
+    async def _read_pauses(self) -> None:
+        has_rules = self._follower.status.get("traffic_rules")
+        pauses = Pauses((await self._follower.disco.traffic())["rules"] if has_rules else ())
+        if pauses.selectors != self._pauses.selectors:
+            self._pauses = pauses
+            for service in self._kept:
+                self._mark_changed(service)
 
     async def _confirm_removals(self) -> None:
         # The follower's status may be a second old. A new one speaks only for earlier removals.

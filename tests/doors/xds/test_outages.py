@@ -5,6 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from discoagent import Disco
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS
 from tests.agent.harness import Cluster
 from tests.doors.xds.ads import Ads
@@ -120,6 +121,26 @@ def test_a_lone_agent_keeps_lost_endpoints_only_for_names_without_others():
         clusters = ads.receive()
         assert (clusters.type_url, list(clusters.resources)) == (CLUSTERS, ["web"])
         ads.assert_nothing_is_due()
+
+
+def test_a_later_pause_applies_to_a_kept_endpoint_until_it_ends():
+    with Cluster("a", "b", settings=QUICK) as cluster, ExitStack() as stack:
+        register(cluster["b"], "web", 1, id="stable")
+        register(cluster["b"], "web", 2, id="canary", tags=["canary"])
+        door = stack.enter_context(XdsDoor(cluster["a"].socket, patches=PATCHES))
+        ads = stack.enter_context(door.client())
+        ads.subscribe(ENDPOINTS, "web")
+        ads.until("web", at_ports(1, 2))
+        for node in "ab":
+            cluster[node].stop()
+        cluster.start("a")
+        door.line("clients keep instances of other nodes: 2")
+
+        with Disco(cluster["a"].socket, timeout=DEADLINE) as disco:
+            disco.pause_traffic("web", tag="canary", in_advance=True, force=True)
+            ads.until("web", at_ports(1))
+            disco.resume_traffic("web", tag="canary")
+            ads.until("web", at_ports(1, 2))
 
 
 @pytest.mark.release_only

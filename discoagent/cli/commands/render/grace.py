@@ -23,6 +23,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from discoagent.model.instance import Event, Instance
+from discoagent.model.pauses import Pauses
 from discoagent.model.peer_counts import PeerCounts
 
 
@@ -48,6 +49,7 @@ class GracePeriods:
         self.last: dict[str, Snapshot] = {}
         self.deadlines: dict[str, float] = {}
         self.lost: dict[str, list[Instance]] = {}
+        self.pauses = Pauses()  # needed only with lost instances
         self.alone = self.state_unread = False  # from the agent's status
         self._seconds = seconds
         self._keep_lost = keep_lost
@@ -69,6 +71,14 @@ class GracePeriods:
         self.alone, self.state_unread = status["alone"], status["state_unread"]
         if not PeerCounts.from_status(status).most_are_lost:
             self.lost.clear()
+
+    def unpaused_lost(self) -> dict[str, list[Instance]]:
+        """Return the lost instances that a service may keep."""
+        found = {
+            service: [it for it in lost if not self.pauses.selects(it)]
+            for service, lost in self.lost.items()
+        }
+        return {service: lost for service, lost in found.items() if lost}
 
     def begin_attempt(self, now: float) -> None:
         """Forget the deadlines of the services that were not empty in the previous attempt."""

@@ -299,16 +299,28 @@ def test_a_failed_command_is_due_for_the_next_process(disco: Disco, ask: Ask, ou
     assert {*out.parent.iterdir()} == {template(out), out, up, runs}
 
 
-@pytest.mark.parametrize("has_failed", [False, True])
-def test_a_command_that_ends_render_runs_once(disco: Disco, ask: Ask, out: Path, has_failed):
+@pytest.mark.parametrize(("has_failed", "runs"), [(False, 1), (True, 3)])
+def test_a_command_that_ends_render_is_not_repeated_for_ever(disco, ask, out, has_failed, runs):
     disco.register("web", port=80, ttl="1h")
     once = ("render", str(template(out)), str(out), "--once", "--exec")
     if has_failed:
         assert ask(*once, "false").code == 1
 
-    ran = subprocess.run([*ARGV, *once, "kill -KILL $PPID"], env=environment(), check=False)
-    assert ran.returncode == -signal.SIGKILL
+    for _ in range(runs):
+        ran = subprocess.run([*ARGV, *once, "kill -KILL $PPID"], env=environment(), check=False)
+        assert ran.returncode == -signal.SIGKILL
     assert ask(*once, "false").code == 0
+
+
+def test_a_failed_command_stays_due_if_the_next_render_is_killed_in_its_first_run(disco, ask, out):
+    disco.register("web", port=80, ttl="1h")
+    once = ("render", str(template(out)), str(out), "--once", "--exec")
+    for _ in range(3):  # a run that ends renews the allowance
+        assert ask(*once, "false").code == 1
+        ran = subprocess.run([*ARGV, *once, "kill -KILL $PPID"], env=environment(), check=False)
+        assert ran.returncode == -signal.SIGKILL
+
+    assert [ask(*once, it).code for it in ("false", "true", "false")] == [1, 0, 0]
 
 
 def test_a_command_stays_due_if_render_is_killed_during_a_retry(disco, ask, out):

@@ -32,7 +32,7 @@ class Proxy:
 
     def __init__(self, out, text=NAMED, *, keep_lost=True, **status):
         template(out).write_text(text)
-        self.remarks = []
+        self.remarks, self.rules = [], []
         self._out, self._instances, self._now = out, WatchedInstances(), 0
         report = self.remarks.append
         remote = RemoteServices(self, report, leaves_out=True)
@@ -50,7 +50,10 @@ class Proxy:
         self.receive(added(row(node="b")), added(row(node="c")))
 
     def status(self):
-        return self._status
+        return {**self._status, "traffic_rules": len(self.rules)}
+
+    def traffic(self):
+        return {"rules": self.rules}
 
     def set_peers(self, alive=0, *, isolated=False, alone=False, **others):
         """Change the status, which causes no event."""
@@ -146,6 +149,27 @@ def test_only_the_paused_one_of_the_lost_instances_goes(out, paused):
     for node in "bc":
         proxy.lose(node, "traffic" if node == paused else "node-down")
     assert proxy.text_after(LONG) == "bc".replace(paused, "")
+
+
+@pytest.mark.parametrize(
+    ("rule", "expected"),
+    [
+        ({"node": "b"}, "c"),
+        ({"service": None, "node": "c"}, "b"),
+        ({}, ""),
+        ({"tags": ["canary"]}, "bc"),
+        ({"service": "other"}, "bc"),
+        ({"action": "weight"}, "bc"),
+    ],
+)
+def test_a_later_pause_applies_to_the_lost_instances_until_it_ends(out, rule, expected):
+    proxy = Proxy(out)
+    proxy.cut_off()
+    assert proxy.text_after(LONG) == "bc"
+    proxy.rules = [{"action": "pause", "service": "web", "tags": [], "node": None, **rule}]
+    assert proxy.text_after(LONG) == expected
+    proxy.rules = []
+    assert proxy.text_after(1) == "bc"
 
 
 @pytest.mark.parametrize("text", [NAMED, ALL], ids=["by name", "all services"])
