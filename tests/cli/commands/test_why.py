@@ -65,6 +65,21 @@ def test_why_of_a_service_has_each_cause_and_the_failure_first(ask, disco):
     assert ask("why", "--service", "cart", "-o", "json").json == disco.why_service("cart")
 
 
+@pytest.mark.parametrize("words", [["Cart"], ["MAIL"], ["--service", "Cart"], ["B"]], ids=" ".join)
+def test_why_suggests_a_name_in_another_letter_case(ask, words):
+    answer = ask("why", *words)
+
+    assert answer.code == 1
+    assert answer.err.endswith(f"letter case matters: try `discoctl why {words[-1].lower()}`\n")
+
+
+def test_why_does_not_take_an_invalid_name_for_a_nodes(ask):
+    answer = ask("why", "My Svc")
+
+    assert answer.code == 2
+    assert answer.err.startswith("discoctl: name: must be ")
+
+
 def test_the_json_of_why_has_the_events_of_one_instance(ask):
     events = ask("why", "cart", "-o", "json").json
 
