@@ -153,8 +153,9 @@ def test_doctor_judges_the_files_as_they_are_now(directory):
         assert (state, "unknown key 'colour'" in text) == ("problem", True)
 
         configure(directory, 'gateway = { key_file = "key", listen = "192.0.2.1:7802" }')
-        ((state, text),) = findings(agent, "restart")
-        assert (state, "does not have the address 192.0.2.1" in text) == ("problem", True)
+        assert [state for state, _ in findings(agent, "restart")] == ["ok"]
+        ((state, text),) = findings(agent, "gateways")
+        assert (state, "does not have the address 192.0.2.1" in text) == ("warning", True)
 
 
 def test_a_key_that_the_group_of_the_socket_may_read_is_a_warning(directory):

@@ -1,9 +1,11 @@
 """Hosts on which the kernel prefers a temporary or floating address, or binds to any address."""
 
 import sys
+from pathlib import Path
 
 import pytest
 
+from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.lab.cluster import PORT, Cluster
 from tests.lab.waiting import until
 from tests.releases.known import RELEASES, checkout
@@ -171,3 +173,34 @@ def test_a_loss_is_noticed_with_ip_nonlocal_bind(pair, version, peer, own, new):
     ip(pair, f"address delete {own} dev eth0", f"address add {new} dev eth0")
 
     pair[2].agent.line(f"address has changed from {before} to {new.partition('/')[0]}")
+
+
+def gateway_table(pair, address):
+    write_new(Path(pair.lab.path(2, "/run/wan.key")), ClusterKey.new())
+    return f'gateway = {{ key_file = "/run/wan.key", listen = "{address}:7802" }}'
+
+
+def start_with_file(pair, text):
+    file = Path(pair.lab.path(2, "/run/agent.toml"))
+    file.write_text(text)
+    pair[2].start_with("--insecure", "--bind", f"10.77.0.2:{PORT}", "--config", "/run/agent.toml")
+    until(pair[2].is_ready, "the agent")
+    return file
+
+
+@pytest.mark.parametrize("host", ["10.99.0.2", "fd99::2"])
+def test_a_gateway_starts_before_its_wan_address_and_accepts_on_it_later(pair, host):
+    start_with_file(pair, gateway_table(pair, f"[{host}]" if ":" in host else host))
+    assert any(f"does not have the address {host}" in it for it in pair[2].said())
+
+    ip(pair, f"address add {host} dev eth0{' nodad' * (':' in host)}")
+    dial = f"import socket; print(socket.create_connection(('{host}', 7802), 20).recv(1))"
+    assert pair.lab.run(2, [sys.executable, "-c", dial]).strip() == repr(b"\xff")  # ZMTP
+
+
+def test_a_reload_accepts_a_floating_wan_address_under_ip_nonlocal_bind(pair):
+    set_sysctl(pair, "ipv4/ip_nonlocal_bind", 1)
+    start_with_file(pair, "").write_text(gateway_table(pair, "10.99.0.2"))
+
+    assert pair[2].disco.reload()["problems"] == []
+    assert pair[2].disco.status()["gateways"] == [pair[2].node]
