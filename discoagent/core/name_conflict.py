@@ -11,9 +11,10 @@ from discoagent.core.greeter import GREETING_TIMEOUT, Greeter
 from discoagent.core.member_reports import same_address
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Hello
-from discoagent.core.peer import PRESENT
+from discoagent.core.peer import NEVER, PRESENT
 
 NAME_REFUSED_SECONDS = 10.0  # for a peer that has greeted us to accept a name that another refused
+LOSER_SECONDS = NAME_REFUSED_SECONDS + GREETING_TIMEOUT  # within which a refused clone ends
 
 
 class NameRefusal(NamedTuple):
@@ -33,6 +34,8 @@ class NameConflictResolver:
         self._undecided_refusal: NameRefusal | None = None
         self._last_clone: ReplicaId | None = None
         self._yields_to_last_clone = False
+        # Until then a clone that has lost may still run: it refuses us, and so do its peers.
+        self._ignores_refusals_until = NEVER
 
     def on_clone_hello(self, hello: Hello, clone: ReplicaId, now: float) -> list[Effect]:
         """Process a Hello with our own node name and node key, and note which agent must yield."""
@@ -42,15 +45,19 @@ class NameConflictResolver:
         is_higher = clone.incarnation > members.id.incarnation
         clone_has_joined = bool(hello.set_digest)
         if hello.endpoint == members.endpoint:  # `greet_own_endpoint` alone decides
-            self._last_clone, self._yields_to_last_clone = clone, False
+            self._note_clone(clone, now, wins=True)
         elif clone_has_joined and has_joined:  # the lower one ends when the higher one answers
-            self._last_clone, self._yields_to_last_clone = clone, is_higher
+            self._note_clone(clone, now, wins=not is_higher)
             return self._greeter.greet_unless_pending(hello.endpoint, now)
         elif not clone_has_joined and (has_joined or is_higher):  # our refusal ends the clone
-            self._last_clone, self._yields_to_last_clone = clone, False
-        elif clone == self._last_clone:  # it has joined since, so its refusal counts again
-            self._last_clone = None
+            self._note_clone(clone, now, wins=True)
+        elif clone_has_joined:
+            self._note_clone(clone, now, wins=False)
         return []
+
+    def _note_clone(self, clone: ReplicaId, now: float, *, wins: bool) -> None:
+        self._last_clone, self._yields_to_last_clone = clone, not wins
+        self._ignores_refusals_until = now + LOSER_SECONDS if wins else NEVER
 
     def conflict_with_namesake(
         self, namesake: ReplicaId, endpoint: str, text: str
@@ -62,7 +69,13 @@ class NameConflictResolver:
         return NameConflict(text) if yields else None
 
     def on_name_refused(self, refused_by: ReplicaId, text: str, now: float) -> None:
-        """Record a refusal of our name, unless an earlier one is undecided."""
+        """Record a refusal of our name, unless an earlier one is undecided.
+
+        The first one by a newer namesake counts as a win: that agent ends as soon as it greets us.
+        """
+        own = self._members.id
+        if refused_by.node == own.node and refused_by > own and refused_by != self._last_clone:
+            self._note_clone(refused_by, now, wins=True)
         if self._undecided_refusal is None:
             self._undecided_refusal = NameRefusal(refused_by, text, now)
 
@@ -72,10 +85,7 @@ class NameConflictResolver:
         if refusal is None:
             return []
         has_peers = any(peer.state in PRESENT for peer in self._members.peers.values())
-        is_by_losing_clone = (
-            refusal.refused_by == self._last_clone and not self._yields_to_last_clone
-        )
-        if is_by_losing_clone or (has_peers and self._greeter.has_joined):
+        if now < self._ignores_refusals_until or (has_peers and self._greeter.has_joined):
             self._undecided_refusal = None
             return []
         waited = now - refusal.refused_at

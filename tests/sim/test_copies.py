@@ -337,6 +337,34 @@ def test_a_host_and_its_clone_without_peers_refuse_each_other() -> None:
     assert (world.hosts["a"].running, clone.name_refused) == (True, True)
 
 
+def lone_original_greets_its_clone():
+    """Return a world, its host `a`, and a new clone of it that has no seeds."""
+    world = World(1)
+    world.start("a", seeds=("a-clone",))
+    world.run(5)
+    return world, world.hosts["a"], world.hosts[world.clone("a", seeds=())]
+
+
+@pytest.mark.parametrize("has_same_key", [True, False])
+def test_a_clone_ends_although_its_lone_original_has_greeted_first(has_same_key):
+    world, original, clone = lone_original_greets_its_clone()
+    clone.key = clone.key if has_same_key else "another key"
+    world.run(6)
+    clone.seeds = (world.seed_of("a"),)
+    world.run(30)
+
+    assert (original.running, clone.name_refused) == (True, True)
+
+
+def test_a_lone_original_ends_if_its_clone_never_greets_it():
+    world, original, clone = lone_original_greets_its_clone()
+    world.run(12)
+    assert original.running
+    world.until(lambda: original.name_refused, within=20)
+
+    assert clone.running
+
+
 def test_a_clone_without_peers_ends_once_its_original_has_joined():
     """The clone is the older one, so the original's first Hello had the worse claim."""
     world = three(names="ab")

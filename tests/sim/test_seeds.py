@@ -51,6 +51,20 @@ def test_seeds_with_rare_faults(seed: int) -> None:
     assert run_seed(seed, profile=profile).failure is None
 
 
+def test_a_third_node_refuses_the_winning_clone_for_the_losers_sake():
+    assert run_seed(350_731).failure is None
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("first", range(0, 1_000, 100))
+def test_worlds_with_many_clones(first: int) -> None:
+    seeds = range(first, first + 100)
+    reports = [run_seed(it, profile=replace(Profile.swarm(it), clones=0.3)) for it in seeds]
+
+    assert [(report.seed, str(report.failure)) for report in reports if report.failure] == []
+
+
 @pytest.mark.parametrize("seed", [2_576, 8_192])
 def test_the_checks_allow_for_a_paused_observer(seed):
     """In one world it still syncs with a dead, hidden peer; in the other it leaves while paused."""
