@@ -225,16 +225,15 @@ class Federation:
         `ready`: the agent has synced, and waits for no peer from before its restart.
         """
         self.find_gateways(now)
-        shelves = [self.views]
         if self.gateway is not None:
             self.gateway.tick(now, ready=ready)
-            shelves.append(self.gateway.importer.shelf)
         if now - self._swept >= limits.SWEEP:
             self._swept = now
             forget_after = self._replica.timing.forget_after
-            for shelf in shelves:
-                shelf.sweep(now, forget_after)
+            # Each user may have a topic, and each view takes one of the gateways' places.
+            self.views.sweep(now, forget_after, topic_linger=self.importer.terms.hide_after)
             if self.gateway is not None:
+                self.gateway.importer.shelf.sweep(now, forget_after)
                 self.gateway.exporter.shelf.sweep(now, forget_after)
         self.importer.news.clear()  # no asker follows these views
         return self.importer.tick(now)

@@ -15,7 +15,7 @@ from discoagent.agent.remote.driver import FederationDriver
 from discoagent.agent.remote.entries import ViewEntries, ViewQueries
 from discoagent.agent.remote.failover import Failover
 from discoagent.agent.remote.views import Views
-from discoagent.core.entry import Kind
+from discoagent.core.entry import GATEWAY, Kind
 from discoagent.datacenters.limits import WATCH_WAIT_MAX
 from discoagent.datacenters.messages import ViewKey
 from discoagent.datacenters.view import View
@@ -114,5 +114,6 @@ class RemoteRequests:
         listed = asyncio.Event()
         self._views.after_directory(listed.set)
         await listed.wait()
-        gateways, failover = self.driver.replica.gateways(), self.driver.settings.failover
+        gateways = self.driver.replica.nodes_with(GATEWAY)  # without those that have left
+        failover = self.driver.settings.failover
         return reports.findings(self._federation, gateways, failover, self._now())

@@ -95,7 +95,7 @@ class SiteChaos:
                 return  # else the others would rarely get their turn
             gateway = last if calm < RECOVERY else gateway
         self._last_faulty = gateway
-        faults = (self._restart, self._die, self._pause, self._starve, self._lag)
+        faults = (self._restart, self._die, self._leave, self._pause, self._starve, self._lag)
         self._cause(gateway, rng.choice((*faults, *[self._lose_mesh, self._lose_wan] * 3)))
 
     def _fail_agent(self) -> None:

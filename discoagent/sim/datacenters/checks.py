@@ -66,7 +66,8 @@ class Checks:
         self._check_content(agent, watch, site)
 
     def ticked(self, agent: Agent) -> None:
-        """Check all watches."""
+        """Check the list of gateways, and all watches."""
+        gateways_stay_known(agent)
         for watch in agent.watches:
             if watch.view is None:
                 continue
@@ -239,6 +240,14 @@ def served_views_are_fresh(agent: Agent, view: View, slack: float) -> None:
     """While one gateway on each side is healthy, no view is stale."""
     if (condition := view.condition(agent.clock() - slack)) is not Condition.FRESH:
         raise failure(served_views_are_fresh, agent, f"{view.key} is {condition.value}")
+
+
+def gateways_stay_known(agent: Agent) -> None:
+    """Until it is forgotten. Without a gateway, the doors deny that other datacenters exist."""
+    assert agent.replica is not None
+    former, agent.known_gateways = agent.known_gateways, set(agent.replica.gateways())
+    if lost := sorted(filter(agent.replica.peer, former - agent.known_gateways)):
+        raise failure(gateways_stay_known, agent, f"{', '.join(lost)} is no gateway any more")
 
 
 def running_instances_stay(agent: Agent, watch: Watch, site: Site, event: EntryEvent) -> None:

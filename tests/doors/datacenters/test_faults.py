@@ -60,6 +60,27 @@ def test_stale_then_unreachable_then_back():
         assert (len(found.json), index_of(found) >= index) == (1, True)
 
 
+def test_the_last_records_outlast_a_gateway_that_leaves_until_it_is_forgotten():
+    """A host leaves at each shutdown."""
+    with east_and_west() as east, east.sites["east"]["a"].raw() as asker:
+        east.export("web", address="10.2.0.1", port=80)
+        names = ("web.service.west", "web.query")
+        assert [east.dns.addresses(it) for it in names] == [{"10.2.0.1"}] * 2
+
+        with east.sites["east"]["g1"].raw() as gateway:
+            gateway.ask("leave")
+        assert east.sites["east"]["g1"].wait() == 0
+        wait_until(lambda: STALE in east.http.ask("/v1/resolve/web?dc=west").headers)
+        assert [east.dns.addresses(it) for it in names] == [{"10.2.0.1"}] * 2
+        assert len(east.http.ask("/v1/health/service/web?dc=west").json) == 1
+        advice = [it[3] for it in east.sites["east"]["a"].findings() if it[0] == "gateways"]
+        assert not any("g1" in it for it in advice)
+
+        asker.ask("forget", node="g1")
+        ask = partial(east.dns.ask, domain="disco.internal")
+        wait_until(lambda: {ask(it).rcode() for it in names} == {dns.rcode.NXDOMAIN})
+
+
 def test_no_name_is_denied_while_no_gateway_answers():
     """The agent has never heard which datacenters there are."""
     with east_and_west() as east:

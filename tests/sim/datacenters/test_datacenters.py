@@ -591,3 +591,48 @@ def test_local_events_are_the_same_without_gateways() -> None:
 
     assert events == local_events(gateways=False)
     assert max(map(len, events)) == 4
+
+
+def test_the_only_gateway_leaves_and_returns() -> None:
+    world, east, _, watch = two(gateways=("g1",))
+    east.leave("g1")
+    world.run(10)
+    assert east.replica("a").gateways() == ["g1"]
+    east.start("g1", restore=Restore.REBOOT)
+    world.settle()
+
+    assert told(watch) == []
+
+
+# ---- unused views
+
+
+def look_up(world: Datacenters, site: Site, node: str, name: str, kind: Kind) -> Watch:
+    watch = site.watch(node, "west", name, kind)
+    world.run(0.2)
+    site.agents[node].unwatch(watch)
+    return watch
+
+
+def test_finished_lookups_of_topics_make_room_at_the_gateways(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "WANTS_MAX", 6)
+    world, east, west, _ = two(hide_after=10.0)
+    west.register("a", "api", "x")
+    for number in range(6):
+        west.register("a", f"api-{number}", "user", kind=Kind.PRESENCE)
+        look_up(world, east, "ab"[number % 2], f"api-{number}", Kind.PRESENCE)
+    world.run(10 + limits.SWEEP + 2)
+
+    assert look_up(world, east, "a", "api", Kind.SERVICE).shown == ["api/x@a"]
+
+
+@pytest.mark.parametrize(("kind", "every"), [(Kind.PRESENCE, 15), (Kind.SERVICE, 45)])
+def test_a_name_that_is_read_now_and_then_outlasts_its_gateway(kind: Kind, every: int) -> None:
+    world, east, west, _ = two(gateways=("g1",), hide_after=30.0)
+    west.register("a", "api", "x", kind=kind)
+    look_up(world, east, "a", "api", kind)
+    world.run(every - 5)
+    east.power_off("g1")
+    world.run(5)
+
+    assert look_up(world, east, "a", "api", kind).shown == ["api/x@a"]
