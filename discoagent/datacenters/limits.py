@@ -51,6 +51,7 @@ WINDOW_FIRST = 32 * 1024
 WINDOW_FIRST_FAR = 12 * 1024  # within TCP's initial congestion window
 PACKED_HOST_BYTES_MAX = 80 * 1024  # the address and the labels of a node
 ERROR_BYTES_MAX = 512
+DATACENTER_BYTES_MAX = 63  # of its name, a DNS label
 UPDATE_BYTES_MAX = 260  # without its changes
 
 _STEP_BYTES_MAX = BODY_BYTES_MAX + OWNER_BYTES_MAX + ACTOR_BYTES_MAX + PACKED_HOST_BYTES_MAX + 1024

@@ -2,7 +2,8 @@
 
 from typing import Literal, TypedDict
 
-Via = Literal["socket", "http", "dns", "xds"]
+ClientVia = Literal["socket", "http", "dns", "xds"]
+Via = Literal[ClientVia, "gateway"]
 
 # In place of a service. No name has parentheses.
 UNKNOWN = "(unknown)"  # names that no service has had

@@ -1,7 +1,7 @@
 """Counts the queries and watches of the socket, takes the doors' reports, and answers `lookups`."""
 
 import asyncio
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -30,7 +30,15 @@ WAIT_SECONDS = 0.5  # for the names of new users, and for the first reading of t
 class LookupCounting:
     """The lookups and followers of this host."""
 
-    def __init__(self, context: Context, watches: Watches, known: KnownServices) -> None:
+    def __init__(
+        self,
+        context: Context,
+        watches: Watches,
+        known: KnownServices,
+        remote_followers: Callable[[], Iterable[tuple[str, int]]],
+    ) -> None:
+        """`remote_followers` returns by service how many gateways of other datacenters read it."""
+        self._remote_followers = remote_followers
         self._context, self._watches, self._known = context, watches, known
         self._wall_ms = context.driver.wall_ms
         self._since_ms = self._wall_ms()
@@ -170,6 +178,8 @@ class LookupCounting:
 
     def _followers(self) -> Iterator[tuple[Key, int] | None]:
         yield from self._reported
+        for service, gateways in self._remote_followers():
+            yield Key(service, "gateway", ""), gateways
         for name, scope in self._watches.of_services():
             if (watcher := self._watcher(name, scope)) is not None:
                 yield from ((Key(it, *watcher), 1) for it in scope.services or ())

@@ -5,7 +5,7 @@ A gateway builds those parts at its start. Any other agent builds them when a re
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from discoagent.agent.context import Context
@@ -18,6 +18,7 @@ from discoagent.agent.remote.driver import FederationDriver
 from discoagent.agent.remote.requests import RemoteRequests
 from discoagent.config.config import Config
 from discoagent.core.entry import Kind
+from discoagent.datacenters.limits import DATACENTER_BYTES_MAX
 from discoagent.errors import DatacenterUnreachable, InvalidRequest
 from discoagent.model.instance import DEFAULT_DATACENTER
 
@@ -52,8 +53,16 @@ class Datacenters:
             self._remote.driver.close()
 
     def remote_name(self, dc: str | None) -> str | None:
-        """Return the name of another datacenter in lower case; None for the own."""
-        return None if dc is None or dc.lower() == self._name.lower() else dc.lower()
+        """Return the name of another datacenter in lower case; None for the own.
+
+        Raises InvalidRequest for a name that is too long: gateways would drop each Ask with it.
+        """
+        if dc is None or dc.lower() == self._name.lower():
+            return None
+        if len(dc) > DATACENTER_BYTES_MAX:
+            text = f"dc: {dc} is unknown: a name has at most {DATACENTER_BYTES_MAX} characters"
+            raise InvalidRequest(text, kind="unknown-datacenter", field="dc")
+        return dc.lower()
 
     def read(
         self,
@@ -98,6 +107,11 @@ class Datacenters:
             remote.datacenters(
                 later, lambda count, others: then([{**own, "gateways": count}, *others])
             )
+
+    def followed_services(self) -> Iterable[tuple[str, int]]:
+        """Return the services that other datacenters read here, each with its number of readers."""
+        gateway = self._remote and self._remote.driver.federation.gateway
+        return gateway.wan.followed_services() if gateway else ()
 
     async def examine(self) -> Collection[Finding]:
         """Return the doctor's findings about gateways; none in a mesh without one."""

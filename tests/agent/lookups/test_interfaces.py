@@ -184,3 +184,23 @@ def test_a_lookup_in_another_datacenter_counts_once_and_on_the_callers_host():
         expected |= {("consul", "http"): (1, 0, 1), ("dns", "dns"): (1, 0, 0)}
         wait_for(lambda: counted(here.socket), expected)
         assert counted(there.socket) == {}
+
+
+def test_a_gateway_shows_what_other_datacenters_hold_by_name():
+    with (
+        Sites("east", "west", agents=(), export=["Legacy", "idle", "typo"]) as sites,
+        sites["east"]["g1"].raw() as east,
+        sites["west"]["g1"].raw() as west,
+    ):
+        for name in ("Legacy", "idle", "private"):
+            west.register(name, port=80, lifetime=["static"])
+        wait_until(lambda: len(east.list(dc="west")) == 2)
+        assert east.list("typo", "private", dc="west") == []
+        assert counted(sites["west"]["g1"].socket) == {}
+
+        assert east.list("Legacy", dc="west")
+        assert counted(sites["west"]["g1"].socket) == {("Legacy", "gateway"): (0, 0, 1)}
+
+        west.ask("deregister", id="Legacy/Legacy-80")
+        assert counted(sites["west"]["g1"].socket) == {}
+        assert west.refusal("report-lookups", via="gateway").field == "via"

@@ -37,6 +37,14 @@ def names(instances):
     return [it.name for it in instances]
 
 
+@pytest.mark.parametrize("length", [63, 64])
+def test_a_long_name_of_a_datacenter_fails_only_its_request(east, length):
+    for operation in ("list", "watch"):
+        assert east.refusal(operation, dc="x" * length).kind == "unknown-datacenter"
+
+    assert east.list(f"api-after-{length}", dc="west") == []
+
+
 @pytest.mark.quick
 def test_a_remote_instance_is_the_owners_with_its_datacenter(east, west):
     made = west.register("web", port=80, tags=["v2"], meta={"k": "v"}, **STATIC)
