@@ -251,9 +251,13 @@ def _fixed_listen(value: object) -> str:
 
 def _reachable(value: object, port_max: int = endpoints.PORT_MAX) -> str:
     endpoint = _endpoint(value, port_max=port_max)
+    _refuse_wildcard(endpoint, value)
+    return str(endpoint)
+
+
+def _refuse_wildcard(endpoint: endpoints.Endpoint, value: object) -> None:
     if endpoints.is_wildcard(endpoint.host):
         raise SettingError(f"must name one host, not every address: {shorten(value)}")
-    return str(endpoint)
 
 
 def _list(
@@ -277,10 +281,22 @@ def _endpoints(
     return _list(lambda it: _reachable(it, port_max), "HOST:PORT", most, "addresses")
 
 
+def _seed(text: str) -> str:
+    """Return HOST:PORT, or only HOST: `Config.seeds` then adds the port of `bind`."""
+    try:
+        endpoint = endpoints.parse_seed(text, join.DEFAULT_PORT)
+    except ValueError as error:
+        raise SettingError(str(error).strip()) from None
+    if endpoints.with_port(text, endpoint.port) == text:
+        return _reachable(text)
+    _refuse_wildcard(endpoint, text)
+    return endpoint.host
+
+
 def _join_entry(value: object) -> str:
     text = _text(value).strip()
     if not join.is_source(text):
-        return _reachable(text)
+        return _seed(text)
     source = join.parse_source(text)
     return source.name if isinstance(source, join.BeaconEntry) else text
 

@@ -227,7 +227,7 @@ def test_by_id_as_well(disco: Disco) -> None:
 def test_leases_checks_and_the_state_of_instances(disco: Disco) -> None:
     """By handle, and by id."""
     web = disco.register("own", port=80, wait_seen="all")
-    assert web.seen == {"seen": [], "missing": [], "slowest": None}
+    assert web.seen == {"seen": [], "missing": [], "slowest": None, "alone": None}
     lease = disco.register("own", id="lease", ttl="30s")
     assert lease.renew().id == "lease"
     assert disco.renew("own/lease").lifetime.ttl_ms == 30_000

@@ -107,7 +107,10 @@ def virtual_hosts(monkeypatch):
 
 
 class Agent:
-    """One host's agent over all its runs. `set_back_ms` is the error of the host's wall clock."""
+    """One host's agent over all its runs. `set_back_ms` is the error of the host's wall clock.
+
+    `settings` are further fields of `Config`, for the next start or reload.
+    """
 
     def __init__(self, hosts, node, endpoint):
         self._hosts = hosts
@@ -115,6 +118,7 @@ class Agent:
         self.state_dir = hosts.directory / node
         self.socket = str(hosts.directory / f"{node}.sock")
         self.set_back_ms = 0
+        self.settings = {}
         self.services_dir = hosts.directory / f"{node}.services"
         self.services_dir.mkdir()
         self.started_at = None
@@ -131,27 +135,34 @@ class Agent:
     def incarnation(self):
         return self._supervisor._incarnation
 
-    def start(self, inspect=lambda _: None):
-        """Start it. Return what `inspect` finds in the agent before any timer or peer acts."""
-        config = Config(
+    def _config(self):
+        return Config(
             self.node,
             bind=self.endpoint,
             socket=self.socket,
             state_dir=str(self.state_dir),
             services_dir=str(self.services_dir),
+            **self.settings,
         )
+
+    def launch(self):
+        """Begin its start, without running the event loop."""
         loop, self.started_at = self._hosts.loop, self._hosts.now
         self._supervisor = supervisor.Supervisor(
-            config, clock=VirtualClock(loop.time, self.wall_ms)
+            self._config(), clock=VirtualClock(loop.time, self.wall_ms), load=self._config
         )
         self.task = loop.create_task(self._supervisor.run())
+
+    def start(self, inspect=lambda _: None):
+        """Start it. Return what `inspect` finds in the agent before any timer or peer acts."""
+        self.launch()
 
         async def when_started():
             while self.incarnation is None and self.is_running:
                 await asyncio.sleep(0)
             return inspect(self)
 
-        found = loop.create_task(when_started())
+        found = self._hosts.loop.create_task(when_started())
         self._hosts.wait()
         return found.result()
 

@@ -9,6 +9,7 @@ from discoagent.agent import context
 from discoagent.core.effects import DialOutcome
 from discoagent.core.messages import Envelope
 from discoagent.mesh import dialling
+from discoagent.mesh.curve import KeyRefusal
 
 
 class Network:
@@ -18,6 +19,7 @@ class Network:
         self.listening = {}  # transports by endpoint
         monkeypatch.setattr(context, "Transport", lambda **options: _Transport(self, **options))
         monkeypatch.setattr(dialling, "_dial_address", self.dial)
+        self.cuts = set()  # frozensets of two endpoints; call `update_links` after a change
         self.cut_off = set()  # endpoints; it applies to the agents that start there
 
     async def dial(self, endpoint, *_):
@@ -34,13 +36,14 @@ class Network:
 
 
 class _Transport:
-    """The part of `mesh.transport.Transport` that an agent without keys uses."""
+    """The part of `mesh.transport.Transport` that agents use. A link needs the peer's key."""
 
     heartbeats_left = False
     unaccepted = 0
     lag = SimpleNamespace(read=lambda: 0.0, mark=lambda: None)
 
-    def __init__(self, network, *, replica, bind, **_):
+    def __init__(self, network, *, replica, bind, keys, **_):
+        self._keys = keys
         self._network, self._replica, self._endpoint = network, replica, bind
         self._loop = asyncio.get_running_loop()
         self._links = {}  # by endpoint: the peer's transport, or None while the link is down
@@ -53,14 +56,18 @@ class _Transport:
     def _is_plugged(self):
         return self._network.listening.get(self._endpoint) is self
 
-    def start(self, *, on_envelope, on_link, **_):
-        self._on_envelope, self._on_link = on_envelope, on_link
+    def start(self, *, on_envelope, on_link, on_refused, **_):
+        self._on_envelope, self._on_link, self._on_refused = on_envelope, on_link, on_refused
         if self._endpoint not in self._network.cut_off:
             self._network.listening[self._endpoint] = self
             self._network.update_links()
 
     def close(self):
         self._network.unplug(self._endpoint)
+
+    def use_keys(self, keys):
+        self._keys = keys
+        self._network.update_links()
 
     def connect(self, endpoint):
         self._links.setdefault(endpoint, None)
@@ -73,17 +80,27 @@ class _Transport:
 
     def update_links(self):
         for endpoint, before in self._links.items():
-            peer = self._network.listening.get(endpoint) if self._is_plugged else None
+            peer = self._reachable(endpoint)
             if peer is not before:
                 self._links[endpoint] = peer
                 self._soon(self._on_link, endpoint, peer is not None)
+
+    def _reachable(self, endpoint):
+        is_cut = frozenset((self._endpoint, endpoint)) in self._network.cuts
+        peer = self._network.listening.get(endpoint) if self._is_plugged and not is_cut else None
+        if peer is None or peer._keys.cluster[0] in self._keys.cluster:
+            return peer
+        refusal = KeyRefusal(endpoint, f"{endpoint} accepts none of our keys", outbound=True)
+        self._soon(self._on_refused, refusal)
+        return None
 
     def accepted(self, endpoint):
         return self._links.get(endpoint) is not None
 
     def send(self, to, message):
+        key = self._keys.node.public if self._keys.secure else ""
         for peer in filter(None, map(self._links.get, to)):
-            self._deliver(peer, Envelope(message, self._replica))
+            self._deliver(peer, Envelope(message, self._replica, key=key))
 
     def answer(self, to, message):
         for peer in self._subscribers():
@@ -116,4 +133,4 @@ class _Transport:
     def _no_result(self, *_):
         return {}
 
-    rest = use_keys = round_trips = connect_round_trips = traffic = arriving = _no_result
+    rest = round_trips = connect_round_trips = traffic = arriving = _no_result

@@ -79,7 +79,7 @@ def test_all_nodes_confirm(ask: Ask) -> None:
     found = answer.json
 
     assert (answer.code, answer.err) == (0, "")
-    assert set(found) == {"instance", "seen", "missing", "slowest"}
+    assert set(found) == {"instance", "seen", "missing", "slowest", "alone"}
     assert found["instance"]["id"] == "web"
     assert [it["node"] for it in found["seen"]] == ["b", "c"]
     assert found["missing"] == []
@@ -123,6 +123,7 @@ def test_a_stopped_node_is_missing(cluster: Cluster, at_a: Disco, ask: Ask) -> N
         5,
         {
             "converged": False,
+            "alone": None,
             "nodes": [
                 {"node": "b", "state": "same", "missing": {}},
                 {"node": "c", "state": "silent", "missing": {}},
@@ -231,7 +232,7 @@ def test_alone(ask: Ask) -> None:
         found = ask("converged", "-o", "json", *where)
         seen = ask("register", "web", "--static", "--wait-seen", "all", "-o", "json", *where)
 
-        assert (found.code, found.json) == (0, {"converged": True, "nodes": []})
+        assert (found.code, found.json) == (0, {"converged": True, "nodes": [], "alone": None})
         assert (seen.code, seen.json["seen"], seen.json["slowest"]) == (0, [], None)
         assert ask("register", "web", "--static", "--wait-seen", "1", *where).code == 5
         assert ask("converged", *where).err == "discoctl: no other nodes\n"
