@@ -2,21 +2,16 @@
 
 Each message is encoded once. A server that cannot keep up reads its listener more slowly, so the
 messages wait in the agent, which bounds them and sends `missed`.
-
-A listener stays when a reload narrows the agent's policy. So a channel that finds one in place
-needs a `Permission` of its own.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import chain
 from typing import Protocol
 
-from discoagent.aio import AsyncDisco, AsyncListener
+from discoagent.aio import AsyncListener
 from discoagent.client._async.batches import ready_events
 from discoagent.client._async.multiplexing import Multiplexer
 from discoagent.client._async.subscriptions import ListenSubscription
-from discoagent.errors import AgentUnavailable, DiscoError, Refused
 from discoagent.model.message import Message
 from discoagent.phoenix import frames
 from discoagent.phoenix.outbox import Kind, Unsent
@@ -25,7 +20,6 @@ from discoagent.phoenix.shared import Failing, SharedStream, Source, opened
 
 MESSAGE_COST_BYTES = 1_024  # a larger message counts as several
 UNPACED_CHANNELS_MAX = 2  # of a topic whose `missed` is delivered at once
-PERMISSION_SECONDS = 1.0  # for which joins wait for a `Permission`
 
 
 class Receiver(Failing, Protocol):
@@ -33,40 +27,6 @@ class Receiver(Failing, Protocol):
 
     def deliver(self, message: Unsent) -> None:
         """Send a message, or `missed`."""
-
-
-class Permission:
-    """Asks the agent whether this process may still begin to listen to a topic.
-
-    `refusal` is the agent's error if it may not; that is known once `asking` is done.
-    """
-
-    def __init__(self, disco: AsyncDisco, topic: str) -> None:
-        self.refusal: Refused | None = None
-        self.asking = asyncio.create_task(self._ask(disco, topic))
-        self._waits_until = asyncio.get_running_loop().time() + PERMISSION_SECONDS
-
-    async def wait(self) -> None:
-        """Wait for the answer, but only briefly: a stalled agent must not keep all joins out."""
-        seconds = self._waits_until - asyncio.get_running_loop().time()
-        if seconds > 0 and not self.asking.done():
-            await asyncio.wait([self.asking], timeout=seconds)
-
-    async def _ask(self, disco: AsyncDisco, topic: str) -> None:
-        try:
-            await opened(lambda: _listen_briefly(disco, topic))
-        except Refused as error:
-            self.refusal = error
-        except DiscoError:
-            pass  # such as the limit of listeners, which the agent checks after the policy
-
-
-async def _listen_briefly(disco: AsyncDisco, topic: str) -> None:
-    """Begin a listener, and end it. Raises the agent's error, AgentUnavailable, TimeoutExpired."""
-    links: list[bool] = []
-    async with disco.listen(topic, on_link=links.append):
-        if links:  # with `require=False`, it begins without the agent
-            raise AgentUnavailable("the agent has not answered")
 
 
 class Relay(SharedStream[Receiver, AsyncListener]):
@@ -82,24 +42,6 @@ class Relay(SharedStream[Receiver, AsyncListener]):
         self._pace = pace
         self._before_message = before_message
         self._is_away = False
-        self._permission: Permission | None = None
-
-    def permission(self) -> Permission | None:
-        """Return the permission for a further channel; joins that arrive together share one.
-
-        None: the listener is not in place, so the agent's answer to it decides.
-        """
-        if not self._is_current:
-            return None
-        if self._permission is None or self._permission.asking.done():
-            self._permission = Permission(self._source.multiplexer.disco, self.name)
-        return self._permission
-
-    def close(self) -> None:
-        """Stop listening."""
-        super().close()
-        if self._permission is not None:
-            self._permission.asking.cancel()
 
     def take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
         """Process that the agent has gone away, or that the listener is in place."""

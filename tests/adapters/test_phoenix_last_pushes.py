@@ -9,7 +9,6 @@ import pytest
 from discoagent.adapters.phoenix import PresenceApp, disconnect
 from discoagent.doors.http import presence
 from discoagent.phoenix import session
-from discoagent.phoenix.channel import Channel
 from discoagent.phoenix.last_pushes import UNREAD_FRAME_SECONDS
 from discoagent.phoenix.shared import SharedStream
 from tests.adapters.presence_app import agent, app, authorize, disco, on_connect  # noqa: F401
@@ -215,11 +214,11 @@ async def test_the_messages_for_a_client_that_is_gone_cause_no_warning(
 def lifetime(monkeypatch):
     """Return a function that plays a story, and returns how long the socket lives after it."""
 
-    async def admitted(channel):
+    async def current(stream):
         pass
 
     monkeypatch.setattr(SharedStream, "open", lambda _: None)
-    monkeypatch.setattr(Channel, "admitted", admitted)
+    monkeypatch.setattr(SharedStream, "current", current)
 
     async def play(app, story):
         loop = asyncio.get_running_loop()

@@ -6,6 +6,7 @@ Each topic of a multiplexed stream has a listener too. It gets its stream with i
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.multiplexed import Multiplexed
 from discoagent.agent.local_api.replies import Caller
@@ -13,13 +14,14 @@ from discoagent.api import protocol
 from discoagent.broadcast import codec
 from discoagent.broadcast.exchange import Exchange
 from discoagent.broadcast.listeners import Listener
-from discoagent.errors import InvalidRequest
+from discoagent.errors import InvalidRequest, Refused
 
 
 @dataclass(slots=True)
 class _Stream:
     name: bytes
     number: int
+    asker: ClientCredentials
     listener: Listener
     credit: int = protocol.WATCH_CREDIT
     is_sending: bool = False
@@ -43,7 +45,7 @@ class ListenerStreams:
         if number in self._of.get(name, ()):
             raise InvalidRequest(f"number: {number} is already an open listener", field="number")
         listener = self._exchange.listen(caller.asker.uid, topics, now)
-        stream = self._add(_Stream(name, number, listener))
+        stream = self._add(_Stream(name, number, caller.asker, listener))
         resumes = resume is not None and self._exchange.resume(listener, resume)
         rows = [codec.resumed_row()] if resumes else []
         stream.credit -= len(rows)
@@ -79,6 +81,25 @@ class ListenerStreams:
         if (stream := self._streams.get(listener)) is not None:
             self._of.get(stream.name, {}).pop(stream.number, None)
         self._close(listener)
+
+    def listeners(self) -> list[Listener]:
+        """Return all listeners."""
+        return list(self._streams | self._parents)
+
+    def asker_of(self, listener: Listener) -> ClientCredentials | None:
+        """Return the client of a listener; None if it has ended."""
+        if (parent := self._parents.get(listener)) is not None:
+            return parent.caller.asker
+        return stream.asker if (stream := self._streams.get(listener)) else None
+
+    def refuse(self, listener: Listener, error: Refused) -> None:
+        """End a listener with this last answer. An idle topic gets a stream for that."""
+        if listener not in self._streams:
+            self._open_for(self._parents[listener], listener)
+        if (stream := self._streams.get(listener)) is not None:  # sending may close a connection
+            del self._of[stream.name][stream.number]
+            self._close(listener)
+            self._socket.send(stream.name, protocol.failed(stream.number, error))
 
     def pause(self, incarnation: int) -> None:
         """Send the listeners their remaining rows, whatever their credit, and then `paused`."""
@@ -138,8 +159,9 @@ class ListenerStreams:
 
     def _open_for(self, parent: Multiplexed[Listener], listener: Listener) -> None:
         (topic,) = listener.feed.topics
-        stream = self._add(_Stream(parent.name, parent.next_number(), listener))
-        parent.announce(topic, stream.number)
+        number = parent.next_number()
+        self._add(_Stream(parent.name, number, parent.caller.asker, listener))
+        parent.announce(topic, number)
 
     def _add(self, stream: _Stream) -> _Stream:
         self._streams[stream.listener] = stream

@@ -7,7 +7,7 @@ A request that the names found so far permit does not wait for the others.
 
 import asyncio
 import time
-from collections.abc import Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from typing import NamedTuple
 
 from discoagent.agent.host.credentials import ClientCredentials
@@ -24,7 +24,9 @@ Names = frozenset[str]
 _Key = tuple[int, int]
 
 
-class _Found(NamedTuple):
+class FoundNames(NamedTuple):
+    """The names of a user, or those that are known so far."""
+
     names: Names
     is_complete: bool
 
@@ -47,7 +49,7 @@ class UserNames:
     def __init__(self, workers: Workers, now: Callable[[], float] = time.monotonic) -> None:
         self._workers = workers
         self._now = now
-        self._known: dict[_Key, tuple[float, _Found]] = {}
+        self._known: dict[_Key, tuple[float, FoundNames]] = {}
         self._sought: dict[_Key, asyncio.Future[None]] = {}
         self._waiting: dict[_Key, int] = {}
 
@@ -74,6 +76,17 @@ class UserNames:
         pause = 0.0 if known is None else RETRY_SECONDS
         raise NamesUnknownError(self._seek(key, pause), is_late=known is not None)
 
+    async def fresh(self, asker: ClientCredentials) -> AsyncIterator[FoundNames]:
+        """Yield a client's numbers, and then the results of new lookups, until one is complete."""
+        key = (asker.uid, asker.gid)
+        found, pause = _numbers(key), 0.0
+        yield found
+        while not found.is_complete:
+            await asyncio.shield(self._seek(key, pause))
+            _, found = self._known.get(key, (0, found))
+            pause = RETRY_SECONDS
+            yield found
+
     def _seek(self, key: _Key, pause: float = 0.0) -> asyncio.Future[None]:
         if key not in self._sought:
             loop = asyncio.get_running_loop()
@@ -85,18 +98,21 @@ class UserNames:
         ended = self._workers.do(lambda: _looked_up(*key))
         ended.add_done_callback(lambda _: self._found(key, ended))
 
-    def _found(self, key: _Key, ended: asyncio.Future[_Found]) -> None:
+    def _found(self, key: _Key, ended: asyncio.Future[FoundNames]) -> None:
         self._waiting.pop(key, None)
         self._known.pop(key, None)
         if len(self._known) >= USERS_KEPT:
             del self._known[next(iter(self._known))]
         # Without a thread, the numbers are all that is known.
-        numbers = _Found(frozenset((str(key[0]), f"@{key[1]}")), is_complete=False)
-        self._known[key] = self._now(), numbers if ended.exception() else ended.result()
+        self._known[key] = self._now(), _numbers(key) if ended.exception() else ended.result()
         self._sought.pop(key).set_result(None)
 
 
-def _looked_up(uid: int, gid: int) -> _Found:
+def _numbers(key: _Key) -> FoundNames:
+    return FoundNames(frozenset((str(key[0]), f"@{key[1]}")), is_complete=False)
+
+
+def _looked_up(uid: int, gid: int) -> FoundNames:
     names, groups, is_complete = {str(uid)}, {gid}, True
     try:
         if (user := accounts.user_with(uid)) is not None:
@@ -112,4 +128,4 @@ def _looked_up(uid: int, gid: int) -> _Found:
                 names.add(f"@{group.gr_name}")
         except accounts.UnansweredError:
             is_complete = False
-    return _Found(frozenset(names), is_complete)
+    return FoundNames(frozenset(names), is_complete)

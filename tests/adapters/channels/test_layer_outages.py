@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from discoagent import AgentUnavailable, Refused
+from discoagent import AgentUnavailable
 from discoagent.adapters.channels import jobs
 from discoagent.adapters.messaging import sending
 from discoagent.core.timing import Timing
@@ -109,25 +109,6 @@ async def test_an_agent_that_stays_away_fails_all_calls_together(cluster, layer_
 
     await asyncio.to_thread(cluster.start, "a")
     assert await rest(a, await a.new_channel()) == []
-
-
-async def test_a_listener_that_is_refused_later_ends_its_readers(cluster, layer_at, monkeypatch):
-    b = layer_at(cluster["b"])
-    receiving = asyncio.create_task(b.receive("jobs"))
-    station = b._stations.get()
-    await until(lambda: station._tracks and station.mailboxes._boxes["jobs"].waiters)
-
-    def refuse(_):
-        raise Refused("the policy has changed")
-
-    monkeypatch.setattr(station._listener, "_step", refuse)
-    await b.group_send("room", numbered(1))
-    with pytest.raises(Refused):
-        await receiving
-    await until(lambda: not station._sender.disco.tracked(f"channels:{b.prefix}:readers"))
-
-    await b.send("jobs", numbered(2))
-    assert await b.receive("jobs") == numbered(2)
 
 
 async def start_worker(layer, sender, done):

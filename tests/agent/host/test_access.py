@@ -32,7 +32,7 @@ def users(monkeypatch: pytest.MonkeyPatch) -> None:
     def looked_up(uid, gid):
         name, groups = NAMES.get(uid, ("", []))
         names = {str(uid), name, f"@{gid}", *(f"@{group}" for group in groups)} - {""}
-        return user_names._Found(frozenset(names), is_complete=True)
+        return user_names.FoundNames(frozenset(names), is_complete=True)
 
     monkeypatch.setattr(user_names, "_looked_up", looked_up)
 
