@@ -14,7 +14,7 @@ from discoagent.agent.local_api.replies import Caller
 from discoagent.agent.lookups.counts import Counts, Usage
 from discoagent.agent.lookups.followers import ReportedFollowers
 from discoagent.agent.lookups.known_services import KnownServices
-from discoagent.agent.lookups.origins import origin_of
+from discoagent.agent.lookups.origins import origin_of, user_of
 from discoagent.agent.lookups.table import Key, Origin
 from discoagent.api.protocol import LIST_PAGE_ROWS
 from discoagent.core.entry import Entry, Kind
@@ -132,7 +132,7 @@ class LookupCounting:
         try:
             origin = origin_of(caller.asker)
         except DiscoError:  # no descriptor is left, which must not fail the query
-            origin = caller.asker.uid
+            origin = user_of(caller.asker)
         if self._context.socket.is_connected(caller.name):
             self._origins[caller.name] = caller.asker, origin
         return origin
