@@ -19,6 +19,7 @@ PURE_SCRIPTS = (
     "verdict.js",
     "headline.js",
     "rules.js",
+    "turns.js",
     "shares.js",
     "feed.js",
     "filter.js",

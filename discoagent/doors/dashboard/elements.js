@@ -103,8 +103,9 @@ const signClass = level => `sign ${LEVEL_CLASS[level]}`;
 const timeElement = t =>
   el("time", {datetime: new Date(t).toISOString(), title: new Date(t).toLocaleString()}, stamp(t));
 
-/** Show how many of a list fit the filter. */
-function renderCount(section, shown, all) {
-  const text = words.length ? `${shown} of ${all}` : `${all}`;
+/** Show how many of a list fit the filter. Those that the figures omit are counted `apart`. */
+function renderCount(section, shown, all, [apart, why] = []) {
+  const whole = apart ? `${all - apart}, plus ${apart} ${why}` : `${all}`;
+  const text = words.length ? `${shown} of ${all}` : whole;
   setText(section.querySelector("h2 .soft"), view.isOnRecord ? text : "");
 }

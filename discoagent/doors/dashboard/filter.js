@@ -14,6 +14,7 @@ function cellFits({it, state}, words) {
   if (!searchTexts.has(it)) {
     const parts = [
       it.service,
+      it.display_name,
       it.id,
       it.node,
       endpoint(it),
@@ -71,7 +72,8 @@ function bestMatch(services, nodes, words) {
   const targets = [
     ...services.map(it => ["service", it.name]),
     ...nodes.map(it => ["node", it.node]),
+    ...services.flatMap(it => it.verdict.displayNames.map(shown => ["service", it.name, shown])),
   ];
-  const find = test => targets.find(([, name]) => test(name.toLowerCase()));
+  const find = test => targets.find(it => test(it.at(-1).toLowerCase()))?.slice(0, 2);
   return find(name => name === typed) ?? find(name => name.startsWith(typed)) ?? targets[0];
 }

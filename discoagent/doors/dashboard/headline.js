@@ -17,12 +17,15 @@ function headline(view, all, at) {
   }
   const services = all.filter(it => !it.verdict.isStopped);
   const stopped = all.filter(it => it.verdict.isStopped);
-  const findings = findingsOf(view, services, at);
-  const [first, ...others] = findings.length ? findings : [calm(view, services, stopped, at)];
+  const turns = turnsOf(view, at);
+  const usualTurns = turns.filter(it => !it.isHeld);
+  const findings = findingsOf(view, services, turns, at);
+  const [first = calm(view, services, stopped, turns, at), ...others] = findings;
   const isBlind = [...view.nodes.values()].some(it => it.state === "unknown");
   const deck = [
     first.explain(),
     ...others.filter(it => it.brief).map(it => `${it.brief}.`),
+    usualTurns.length && turnsText(usualTurns, at),
     stopped.length && `Stopped: ${listed(stopped, "service")}.`,
     isBlind && "The agent has started since, and may have missed changes of this time.",
   ];
@@ -36,7 +39,7 @@ function headline(view, all, at) {
 }
 
 /** All that is not well, the most severe first. `brief` is for a finding below the headline. */
-function findingsOf(view, services, at) {
+function findingsOf(view, services, turns, at) {
   const withLevel = level => services.filter(it => it.verdict.level === level);
   const [down, impaired, notable] = [DOWN, IMPAIRED, NOTABLE].map(withLevel);
   const idle = notable.filter(it => !it.verdict.usable);
@@ -85,6 +88,7 @@ function findingsOf(view, services, at) {
         `${listed(idle, "service")} ${have} no usable instance`,
         "No usable instance",
       ),
+    heldTurnsFinding(turns, at),
     nodesDown.length && {
       level: NOTABLE,
       text: `${are(nodesDown, "node")} down${services.length ? ", all services are up" : ""}`,
@@ -98,6 +102,15 @@ function findingsOf(view, services, at) {
         explain: () => explainNotable() || explainNodes(nodesUnsure),
       },
   ].filter(Boolean);
+}
+
+function heldTurnsFinding(turns, at) {
+  const held = turns.filter(it => it.isHeld);
+  if (!held.length) return null;
+  const whose = held.length === 1 ? "its turn" : "their turns";
+  const text = `${are(held, "node")} not back from ${whose}`;
+  const alarms = held.filter(it => it.isAlarm).length;
+  return {level: NOTABLE, text, brief: text, explain: () => turnsText(held, at), alarms};
 }
 
 /** The latest remark on some services. `isNamed`: the headline has their names, if they are few. */
@@ -142,13 +155,17 @@ function explainDatacenter({name, state, heard_ms, error}) {
   return `${heard}, so ${effect}.${error ? ` ${upper(error)}.` : ""}`;
 }
 
-/** The headline without a finding. "All is well" needs the state of all nodes and datacenters. */
-function calm(view, services, stopped, at) {
+/** The headline without a finding. "All is well" needs the state of all nodes, turns and
+    datacenters. */
+function calm(view, services, stopped, turns, at) {
   if (!services.length) {
     const text = view.isPast || stopped.length ? "No services" : "No services yet";
     return {level: WELL, text, explain: () => ""};
   }
-  const isKnown = view.datacenters && [...view.nodes.values()].every(it => it.state !== "unknown");
+  const isKnown =
+    view.datacenters &&
+    [...view.nodes.values()].every(it => it.state !== "unknown") &&
+    !turns.some(it => it.isReturning);
   const explain = () => {
     const failure = view.log.findLast(isFailure);
     if (!failure) return "No failure is on record.";

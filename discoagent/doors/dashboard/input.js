@@ -74,4 +74,4 @@ for (const section of LISTS.map($)) {
 $("filter").addEventListener("input", search);
 addEventListener("hashchange", route);
 addEventListener("popstate", route);
-narrow.addEventListener("change", changed);
+narrow.addEventListener("change", render);

@@ -149,6 +149,12 @@ class View {
   lastTransition(node, state) {
     return this.transitions.findLast(it => it.node === node && it.after === state);
   }
+
+  /** The time at which a node got its state; null if that may precede the agent's start. */
+  stateSince(node, state) {
+    const last = this.lastTransition(node, state);
+    return last && !last.isFirstSight ? last.t : null;
+  }
 }
 
 /** The view that the agent's answers change. Past views are made from it. */
@@ -210,7 +216,10 @@ class Present extends View {
   /** Prefer the agent's record of a node's transitions, which begins with its start. */
   takeEvidence(node, why) {
     this.evidence.set(node, why);
-    const transitions = why.changes.map(it => ({...it, t: Date.parse(it.at), node}));
+    const transitions = why.changes.map(it => {
+      const t = Date.parse(it.at);
+      return {...it, t, node, isFirstSight: !it.before && t < this.startedAt + MEETING_MS};
+    });
     if (!transitions.length) return;
     const isSame = (a, b) =>
       a.before === b.before && a.after === b.after && Math.abs(a.t - b.t) < SAME_TRANSITION_MS;

@@ -31,15 +31,13 @@ const nodeRule = (view, node, action) =>
 
 /** Such as "2 instances · by alice on h2, 5 min ago · until 14:05:00". */
 function ruleFacts(view, rule, at) {
-  const isTurn = rule.action === "turn";
+  const since = Date.parse(rule.at);
+  const origin = `by ${rule.by}, ${span(at - since)} ago`;
+  if (rule.action === "turn") {
+    return `${origin} · ${rule.node} ${turnStanding(view, rule.node, since, at).text}`;
+  }
   const count = !view.isPast && plural(rule.instances, "instance"); // it is that of the present
-  return [
-    isTurn ? "at maintenance" : count,
-    `by ${rule.by}, ${span(at - Date.parse(rule.at))} ago`,
-    isTurn ? "until the node is back" : untilText(endOf([rule]), at) || "no end",
-  ]
-    .filter(Boolean)
-    .join(" · ");
+  return [count, origin, untilText(endOf([rule]), at) || "no end"].filter(Boolean).join(" · ");
 }
 
 /** What the list of rules leaves open, or "". An empty list without this means that none is set. */

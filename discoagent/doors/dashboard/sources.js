@@ -13,7 +13,7 @@ const polling = {
   isStale: false, // the door answers without its agent
   error: null, // of the last poll
   isAskingDatacenters: false,
-  isAskingRules: false,
+  rulesAskedAt: null, // while that request is in flight
   pause: new Pause(),
 };
 const wantedEvidence = new Set(); // names of nodes
@@ -127,20 +127,24 @@ async function fetchDatacenters() {
 /** The status counts the rules, so a cluster without any needs no request. */
 async function fetchRules() {
   const {traffic_rules, turns = {}} = present.status;
-  if (polling.isAskingRules) return;
   if (!traffic_rules && !Object.keys(turns).length) {
     present.takeTraffic({rules: [], missing: []});
     return;
   }
+  if (polling.rulesAskedAt !== null) {
+    const waited = Date.now() - polling.rulesAskedAt;
+    if (waited > LATE_MS) present.rulesError = `there has been no answer for ${span(waited)}`;
+    return;
+  }
   if (!present.rules.length) present.rulesError ||= "the agent has not answered yet";
   if (polling.isStale || document.hidden) return;
-  polling.isAskingRules = true;
+  polling.rulesAskedAt = Date.now();
   try {
     present.takeTraffic(await ask("v1/traffic"));
   } catch (error) {
     present.rulesError = error.message;
   }
-  polling.isAskingRules = false;
+  polling.rulesAskedAt = null;
   changed();
 }
 

@@ -8,6 +8,14 @@ const TIME = new Intl.DateTimeFormat([], {
   hourCycle: "h23",
 });
 const DAY = new Intl.DateTimeFormat([], {day: "numeric", month: "short"});
+const DATE = new Intl.DateTimeFormat([], {day: "numeric", month: "short", year: "numeric"});
+const ZONE = new Intl.DateTimeFormat([], {timeZoneName: "short"});
+
+/** A time that is clear on any day, and anywhere. */
+function fullTimestamp(t) {
+  const zone = ZONE.formatToParts(t).find(it => it.type === "timeZoneName").value;
+  return `${DATE.format(t)} ${TIME.format(t)} ${zone}`;
+}
 
 /** The time of day of `t`, with its date unless that is the date of `today`. */
 function timestamp(t, today) {
@@ -167,17 +175,20 @@ const author = event =>
   actor(event.actor ?? (event.cause.startsWith("exit") ? event.before.owner : null));
 
 function differences(before, after) {
-  const shown = it => ({
-    address: endpoint(it),
-    state: it.state,
-    tags: it.tags.join(", "),
-    weight: it.weights?.passing ?? 1,
-    ...it.meta,
-  });
-  const [was, is] = [shown(before), shown(after)],
-    names = Object.keys({...was, ...is}).filter(name => was[name] !== is[name]);
-  return (
-    names.map(name => `${name} ${was[name] || "none"} → ${is[name] || "none"}`).join(", ") ||
-    "updated"
-  );
+  const shown = it => {
+    const fields = {
+      address: endpoint(it),
+      state: it.state,
+      tags: it.tags.join(", "),
+      weight: `${it.weights?.passing ?? 1}`,
+    };
+    const label = key => (Object.hasOwn(fields, key) ? `meta ${key}` : key);
+    const meta = Object.entries(it.meta ?? {}).map(([key, value]) => [label(key), value]);
+    return new Map([...Object.entries(fields), ...meta]);
+  };
+  const [was, is] = [shown(before), shown(after)];
+  const changes = [...new Set([...was.keys(), ...is.keys()])]
+    .filter(name => was.get(name) !== is.get(name))
+    .map(name => `${name} ${was.get(name) || "none"} → ${is.get(name) || "none"}`);
+  return changes.join(", ") || "updated";
 }

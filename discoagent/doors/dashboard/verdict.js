@@ -53,6 +53,7 @@ function assess(view, service, at) {
     usable,
     total: service.items.size,
     isStopped,
+    displayNames: [...new Set(cells.map(({it}) => it.display_name).filter(Boolean))],
     level: isStopped ? NEUTRAL : levelOf(usable, own, at),
     remarks: summarised(own),
     hasRemarks: remarks.length > 0,
@@ -82,7 +83,7 @@ function remarkOn(view, {it, state, event}) {
   const since = view.turned.get(nameOf(it)) ?? Date.parse(it.updated_at);
   if (!OVERLAYS.has(state)) {
     const until = state === "maint" ? endOf(modesOf(it)) : null;
-    return {...remark, since, until, why: explainState(it)};
+    return {...remark, since, until, why: explainState(it), isPaused: Boolean(it.paused)};
   }
 
   const node = view.nodes.get(it.node).state;
@@ -93,7 +94,7 @@ function remarkOn(view, {it, state, event}) {
   }[node];
   return {
     ...remark,
-    since: view.lastTransition(it.node, node)?.t ?? null,
+    since: view.stateSince(it.node, node),
     why,
     isOfNode: node !== "down",
   };
@@ -147,16 +148,26 @@ function summarised(remarks) {
     .sort((a, b) => urgencyOf(b) - urgencyOf(a) || b.count - a.count);
 }
 
-/** The remarks on a service as [who, text]. Those beyond `most` are only counted. */
+/** The remarks on a service as [who, text]. Beyond `most` they are counted, but for a pause. */
 function because({remarks}, at, most = 2) {
+  const pause = remarks.find(it => it.isPaused);
+  const isShown = (it, index) => index < most || it === pause;
   const texts = remarks
-    .slice(0, most)
+    .filter(isShown)
     .map(it => [
       it.count === 1 ? `${it.id} on ${it.node}` : `${it.count} instances`,
       ` ${remarkText(it, at)}`,
     ]);
-  const rest = sum(remarks.slice(most), it => it.count);
-  return rest ? [...texts, [`${rest} more`, ""]] : texts;
+  const others = remarks.filter((it, index) => !isShown(it, index));
+  const rest = sum(others, it => it.count);
+  const paused = sum(others, it => (it.isPaused ? it.count : 0));
+  return rest ? [...texts, [`${rest} more`, paused ? ` (${paused} paused)` : ""]] : texts;
+}
+
+/** The names that a service has for Consul's clients, in the form of `because`. */
+function displayNameRemark({displayNames}) {
+  const names = displayNames.map(name => ({name}));
+  return names.length ? [["", `shown as ${listed(names, "name")}`]] : [];
 }
 
 const sum = (items, number) => items.reduce((total, it) => total + number(it), 0);
@@ -194,7 +205,8 @@ function nodeModeText(name, mode, at) {
 
 function nodeStateText(view, node, state, at) {
   if (state === "unknown") return "state not on record";
-  const last = view.lastTransition(node, state);
-  if (!last) return state;
-  return `${state} for ${span(at - last.t)}${last.reason ? `: ${last.reason}` : ""}`;
+  const since = view.stateSince(node, state);
+  const reason = view.lastTransition(node, state)?.reason;
+  const age = since === null ? "" : ` for ${span(at - since)}`;
+  return `${state}${age}${reason ? `: ${reason}` : ""}`;
 }

@@ -31,7 +31,6 @@ function route() {
   if (!isShown) return;
   $("detail").replaceChildren();
   render();
-  for (const id of LISTS) $(id).inert = Boolean(opened) && narrow.matches;
   if (opened) {
     $("detail").scrollTop = 0;
     $("detail").querySelector("h2").focus({preventScroll: true});
@@ -48,6 +47,7 @@ function renderDetail(at) {
   const aside = $("detail");
   document.body.classList.toggle("opened", Boolean(opened));
   setHidden(aside, !opened);
+  for (const id of LISTS) $(id).toggleAttribute("inert", Boolean(opened) && narrow.matches);
   openRow?.classList.remove("open");
   if (!opened) return;
   const {kind, names, hash} = opened;
@@ -178,13 +178,15 @@ function instanceRows(cells, other, at) {
 function shareTable(service) {
   const groups = shares(view, service);
   if (groups.length < 2) return null;
-  const head = ["Tags", "State", "Weight", "Instances", "Share"].map(it => el("th", {}, it));
-  const hasRow = (group, place) => place < SHARES_MAX || group.isRuled;
-  const rows = groups.filter(hasRow).map(({tags, state, weight, count, share}) => {
+  const label = groups[0].place ? "Tags, nodes" : "Tags";
+  const head = [label, "State", "Weight", "Instances", "Share"].map(it => el("th", {}, it));
+  const hasRow = (group, index) => index < SHARES_MAX || group.isRuled;
+  const rows = groups.filter(hasRow).map(({tags, place, state, weight, count, share}) => {
     const values = [state, `${weight}`, `${count}`, percent(share)].map(it => el("td", {}, it));
-    return el("tr", {}, el("td", {}, ...(tags.length ? tagElements(tags) : ["none"])), ...values);
+    const which = el("td", {}, ...tagElements(tags), place || (!tags.length && "none"));
+    return el("tr", {}, which, ...values);
   });
-  const rest = groups.filter((group, place) => !hasRow(group, place));
+  const rest = groups.filter((group, index) => !hasRow(group, index));
   const others = `and ${plural(
     sum(rest, it => it.count),
     "more instance",
@@ -218,7 +220,9 @@ function serviceDetail(at, name) {
       : "All instances are usable";
   return [
     stateLine(level, isStopped ? "Stopped" : text),
-    ...because(service.verdict, at, REMARKS_MAX).map(parts => el("p", {class: "soft"}, ...parts)),
+    ...[...because(service.verdict, at, REMARKS_MAX), ...displayNameRemark(service.verdict)].map(
+      parts => el("p", {class: "soft"}, ...parts),
+    ),
     rules,
     shareTable(service),
     instanceRows(cells, "node", at),
@@ -250,6 +254,7 @@ function instanceDetail(at, service, id, node) {
     facts([
       ["Address", mono(endpoint(it))],
       ["Service", underlinedLink("service", service)],
+      ["Shown as", it.display_name],
       ["Node", underlinedLink("node", node)],
       ["Maintenance", maintenanceText(it.own_maint)],
       ["Node maintenance", maintenanceText(it.node_maint)],

@@ -10,7 +10,8 @@ function renderHeader() {
   setClass($("link"), look);
   setText($("link"), label);
 
-  const notice = saved || gate.entered ? "" : noticeText();
+  const notice = gate.entered ? "" : noticeText();
+  setClass($("notice"), saved ? "calm" : "");
   setHidden($("notice"), !notice);
   setText($("notice"), notice);
 }
@@ -18,7 +19,7 @@ function renderHeader() {
 function linkLabel() {
   if (gate.entered) return ["wait", "Locked"];
   if (moment !== null) return ["wait", `Past: ${stamp(moment)}`];
-  if (saved) return ["wait", `Saved ${stamp(now())}`];
+  if (saved) return ["wait", `Saved ${fullTimestamp(now())}`];
   if (!isShown) return ["wait", "Connecting"];
   const age = span(Date.now() - polling.freshAt);
   return {
@@ -30,6 +31,7 @@ function linkLabel() {
 }
 
 function noticeText() {
+  if (saved) return `This page was saved on ${fullTimestamp(now())}. All ages count from then.`;
   const state = currency();
   const error = polling.error ? ` (${polling.error.message})` : "";
   const shows = isShown

@@ -19,7 +19,8 @@ function renderNodes(services, at) {
   shownNodes = filterNodes(view, services, words)
     .map(it => ({...it, ...nodeVerdict(view, it, at)}))
     .sort((a, b) => rank(b) - rank(a) || byNode(a, b));
-  renderCount($("nodes"), shownNodes.length, view.nodes.size);
+  const left = [...view.nodes.values()].filter(it => it.state === "left").length;
+  renderCount($("nodes"), shownNodes.length, view.nodes.size, [left, "left"]);
 
   const update = (row, {node, level, text}) => {
     const [sign, , count, why] = row.children;

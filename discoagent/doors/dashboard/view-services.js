@@ -15,7 +15,8 @@ function renderServices(services, at) {
   shownServices = filterServices(services, words).sort(
     ({verdict: a}, {verdict: b}) => b.level - a.level || !b.usable - !a.usable,
   );
-  renderCount(section, shownServices.length, services.length);
+  const stopped = services.filter(it => it.verdict.isStopped).length;
+  renderCount(section, shownServices.length, services.length, [stopped, "stopped"]);
   // Each row is a grid of its own, so that rows out of sight cost no layout. This aligns them.
   const longest = shownServices.reduce((most, it) => Math.max(most, it.name.length), 0);
   section.style.setProperty("--longest-name", `${longest + 1}ch`);
@@ -26,7 +27,7 @@ function renderServices(services, at) {
       Object.assign(row, {verdict, words, hasRoom});
       updateServiceRow(row, name);
     }
-    updateRemarks(row.lastChild, because(verdict, at));
+    updateRemarks(row.lastChild, [...because(verdict, at), ...displayNameRemark(verdict)]);
   };
   const empty = services.length
     ? ["No service, instance or node fits the filter."]
@@ -104,12 +105,13 @@ function arrangeCells(parent, cells, total) {
 
 function updateCell(element, cell, isLabelled) {
   const {it, state} = cell;
-  const look = `cell ${state}${cellFits(cell, words) ? "" : " dim"}`;
+  const isPaused = it.paused && PLANNED.has(state);
+  const look = `cell ${state}${isPaused ? " paused" : ""}${cellFits(cell, words) ? "" : " dim"}`;
   const label = isLabelled ? `${it.node}${it.port === null ? "" : `:${it.port}`}` : "";
   element.cell = cell; // for the tip
   if (element.look === look && element.label === label) return;
   if (label || element.label) element.textContent = label;
   element.className = element.look = look;
   element.label = label;
-  element.setAttribute("aria-label", `${label || it.node} ${it.id}: ${state}`);
+  element.setAttribute("aria-label", `${label || it.node} ${it.id}: ${isPaused ? "paused" : state}`);
 }

@@ -38,13 +38,25 @@ function replay() {
       ...headline(view, all, at),
       services: Object.fromEntries(services.map(it => [it.name, describe(it)])),
       nodes: Object.fromEntries(nodes.map(it => [it.node, nodeVerdict(view, it, at)])),
+      states: Object.fromEntries(
+        nodes.map(it => [it.node, nodeStateText(view, it.node, it.state, at)]),
+      ),
       rules: view.rules
         .filter(it => ruleFits(it, words))
-        .map(it => ({...it, command: endCommand(it), selected: selectedBy(it)})),
+        .map(it => ({
+          ...it,
+          facts: ruleFacts(view, it, at),
+          command: endCommand(it),
+          selected: selectedBy(it),
+        })),
       caveat: rulesCaveat(view),
       transitions: view.transitions.map(it => `${it.node} ${it.after}`),
       opens: bestMatch(services, nodes, words),
-      groups: view.feed.groups.map(it => ({...describeGroup(it), events: it.events})),
+      groups: view.feed.groups.map(it => ({
+        ...describeGroup(it),
+        events: it.events,
+        phrases: it.events.map(phrase),
+      })),
       lines: feedLines(view, words, {isUnfolded: true}),
     };
   });

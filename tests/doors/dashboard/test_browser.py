@@ -283,6 +283,43 @@ def test_long_names_are_whole(host: Host, browser: Browser, tmp_path: Path, widt
         expect(page.locator("#detail .story")).to_contain_text(f"{REBOOTED}: timed out")
 
 
+def crowd(host: Host, file: Path) -> str:
+    """Save a page with 300 services."""
+    well = instance(host, "well")
+    instances = [well | {"service": f"service-{number}"} for number in range(300)]
+    return saved(host, file, instances=instances, history=[])
+
+
+@pytest.mark.parametrize(("width", "height"), [(1366, 600), (844, 390)])
+def test_a_detail_is_in_sight_in_a_short_window(host, browser, tmp_path, width, height) -> None:
+    address = crowd(host, tmp_path / "crowd.html")
+    with opened(browser, address, viewport={"width": width, "height": height}) as page:
+        for name in ("service-299", "service-150"):
+            link = page.locator("#services a.name", has_text=name)
+            link.click()
+            expect(page.locator("#detail h2")).to_have_text(name)
+            for part in (link, page.locator("#detail h2"), page.locator("#detail .top button")):
+                expect(part).to_be_in_viewport(ratio=1)
+
+
+def test_the_list_works_after_a_phone_is_rotated(host, browser, tmp_path) -> None:
+    address = crowd(host, tmp_path / "crowd.html") + "#service/service-0"
+    with opened(browser, address, viewport={"width": 390, "height": 844}) as page:
+        expect(page.locator("#services")).to_have_attribute("inert", "")
+        page.set_viewport_size({"width": 844, "height": 390})
+        page.get_by_text("service-7", exact=True).click()
+        expect(page.locator("#detail h2")).to_have_text("service-7")
+        page.set_viewport_size({"width": 390, "height": 844})
+        expect(page.locator("#services")).to_have_attribute("inert", "")
+
+
+def test_a_saved_page_has_its_date_and_time_zone(host, browser, tmp_path) -> None:
+    address = saved(host, tmp_path / "old.html", at="2026-03-02T13:06:48.000Z")
+    with opened(browser, address, locale="en-GB", timezone_id="Europe/Berlin") as page:
+        expect(page.locator("#link")).to_have_text("Saved 2 Mar 2026 14:06:48 CET")
+        expect(page.locator("#notice")).to_contain_text("14:06:48 CET. All ages count from then.")
+
+
 def test_the_changes_are_drawn_at_once(host: Host, browser: Browser, tmp_path: Path) -> None:
     """The chart does not wait for a timer: here none goes off."""
     context = browser.new_context()

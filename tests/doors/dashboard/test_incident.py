@@ -160,6 +160,39 @@ def test_rules_that_cannot_be_read_are_unknown(screens, a):
         expect(page.locator("#rules .caveat")).to_be_empty()
 
 
+def test_rules_are_marked_as_old_while_their_request_hangs(screens, a):
+    for service in ("ended", "lasting"):
+        a.pause_traffic(service, in_advance=True)
+    for page in screens.opening():
+        expect(page.locator("#rules .row")).to_have_count(2)
+        page.route("**/v1/traffic", lambda _: None)
+
+    a.resume_traffic("ended")
+    for page in screens.pages:
+        expect(page.locator("#rules .caveat")).to_have_text(
+            re.compile(r"no answer for \d+ s\. These are the last known ones")
+        )
+    a.resume_traffic("lasting")
+    for page in screens.pages:
+        expect(page.locator("#rules")).to_be_hidden()
+        page.unroute_all(behavior="ignoreErrors")
+
+
+def test_maintenance_draining_and_a_pause_look_different(screens, a):
+    for name in ("resting", "drained", "paused"):
+        a.register("grpc", id=name, port=80, static=True, tags=[name], display_name="orders:grpc")
+    a.maint("grpc/resting")
+    a.drain("grpc/drained")
+    a.pause_traffic("grpc", tag="paused", force=True)
+    looks = "all => all.map(it => getComputedStyle(it, '::before').background)"
+
+    for page in screens.opening():
+        page.locator("#filter").fill("orders:grpc")
+        expect(page.locator("#services .cell.paused")).to_have_count(1)
+        assert len(set(page.locator("#services .cell").evaluate_all(looks))) == 3
+        expect(page.locator("#services .why")).to_contain_text("shown as orders:grpc")
+
+
 def test_a_stopped_service_stays_in_sight(screens, a):
     a.register("steady", port=80, static=True)
     for page in screens.opening():
@@ -175,6 +208,10 @@ def test_a_stopped_service_stays_in_sight(screens, a):
         expect(page.locator("#headline")).to_have_text("All is well")
         expect(page.locator("#deck")).to_contain_text("Stopped: ")
         assert not page.title().startswith("(")
+        expect(page.locator("#figures div", has_text="Services").locator("dd")).to_have_text("1")
+        expect(page.locator("#h-services")).to_have_text(
+            re.compile(r"Services 1, plus \d+ stopped")
+        )
 
 
 def test_the_detail_has_each_remark_and_each_end(screens, a):

@@ -372,3 +372,66 @@ def test_killing_a_paused_version_raises_no_alarm(
     page = shown(saved(cluster))
     assert verdict(page) == expected
     assert page["services"]["web"]["cells"]["web/blue@a"] == "lost"
+
+
+def test_a_display_name_is_searched(cluster: Cluster, a: Disco) -> None:
+    a.register("admin", port=80, static=True, tags=["orders:grpc"])
+    a.register("orders-grpc", port=80, static=True, display_name="orders:grpc")
+    page = shown(saved(cluster), "orders:grpc")
+
+    assert list(page["services"]) == ["admin", "orders-grpc"]
+    assert page["opens"] == ["service", "orders-grpc"]
+
+
+def test_a_restart_of_the_agent_gives_a_peer_no_age(cluster: Cluster, b: Disco) -> None:
+    with away(cluster, "a"):
+        pass
+    data = saved(cluster)
+    assert shown(data)["states"]["b"] == "alive"
+
+    data["status"]["uptime_ms"] += 3_600_000  # so the peer has joined later
+    assert shown(data)["states"]["b"].startswith("alive for ")
+
+
+def test_a_pause_is_never_hidden_among_other_remarks(cluster: Cluster, a: Disco) -> None:
+    for name in ("failing", "resting", "drained", "paused", "paused-too"):
+        check = Check.ttl("1h", initial="passing")
+        a.register("web", id=name, port=80, static=True, tags=[name], check=check)
+    a.ttl("web/failing", "fail")
+    a.maint("web/resting")
+    a.drain("web/drained")
+    for name in ("paused", "paused-too"):
+        a.pause_traffic("web", tag=name, reason=name, force=True)
+
+    why = shown(saved(cluster))["services"]["web"]["why"]
+    assert ": paused by " in why
+    assert why.endswith("2 more (1 paused)")
+
+
+def test_shares_name_the_nodes_that_a_rule_tells_apart(
+    cluster: Cluster, a: Disco, b: Disco
+) -> None:
+    for disco in (a, b):
+        for service in ("web", "api"):
+            disco.register(service, port=80, static=True, wait_seen="all")
+    a.weight_traffic("web", 3, node="b")
+    wait_until(lambda: any(it.weights for it in a.list("web")))
+    services = shown(saved(cluster))["services"]
+
+    assert [(it["place"], it["share"]) for it in services["web"]["shares"]] == [
+        ("on b", 0.75),
+        ("on a", 0.25),
+    ]
+    assert [it["place"] for it in services["api"]["shares"]] == [""]
+
+
+def test_a_meta_key_does_not_hide_the_field_of_its_name(cluster: Cluster, a: Disco) -> None:
+    a.register("web", id="1", port=80, static=True, meta={"weight": "heavy"})
+    a.update("web/1", weight=5)
+    a.update("web/1", set={"weight": "light", "constructor": "x"})
+    groups = shown(saved(cluster))["groups"]
+
+    assert [text for it in groups[1:] for text in it["phrases"]] == [
+        "weight 1 → 5",
+        "meta weight heavy → light, constructor none → x",
+    ]

@@ -40,6 +40,7 @@ class Story:
         self._cluster, self._clients = cluster, clients
         self._random = random.Random(seed)
         self.faults_of_rules: list[str] = []
+        self.steps_with_turns = 0
 
     def play(self) -> list[Truth]:
         for number in range(self._random.randint(9, 12)):  # about as many tag sets as are shown
@@ -54,6 +55,8 @@ class Story:
             services = self._clients["a"].services()
             counts = {it["service"]: (it["total"], it["usable"]) for it in services}
             truths.append(Truth(moment(), counts, vanished))
+            if step % 2:
+                self.faults_of_rules += self._faults_of_turns()
             if (step + 1) % STEPS_PER_PAGE == 0:
                 self.faults_of_rules += faults_of_rules(self._cluster["a"].socket)
         return truths
@@ -80,6 +83,29 @@ class Story:
         else:
             disco.weight_traffic(service, choice((1, 3, 19)), **selector, in_advance=True)
 
+    def _advance_turn(self, node: str) -> None:
+        """Try to take a turn, or bring its holder back, or end it."""
+        turns = self._clients[node].status()["turns"]
+        if not turns:
+            with self._cluster[node].raw() as raw:
+                raw.ask("take-turn", keep=dict.fromkeys(SERVICES, 0), settle_ms=3_600_000)
+        elif self._random.random() < 0.7:
+            self._clients[min(turns)].maint(on=False)
+        else:
+            self._clients[node].end_turn(min(turns))
+
+    def _faults_of_turns(self) -> list[str]:
+        """The page names each turn, and is not calm while its holder's `doctor` warns of it."""
+        faults = []
+        for holder in self._clients["a"].status()["turns"]:
+            warns = "turn lasts" in str(self._cluster[holder].findings())
+            page = shown(data := saved_data(self._cluster["a"].socket))
+            is_wrong = "turn" not in page["deck"] or (warns and page["text"] == "All is well")
+            if is_wrong and holder in data["status"]["turns"]:  # it may have ended meanwhile
+                faults.append(f"turn of {holder}: {page['text']}. {page['deck']}")
+            self.steps_with_turns += 1
+        return faults
+
     def _change(self, step: int) -> None:
         choice = self._random.choice
         node = choice("ab")
@@ -97,6 +123,7 @@ class Story:
             lambda: disco.update(name, weight=choice((1, 10, 190))),
             lambda: disco.deregister(name),
             *[lambda: self._steer(disco)] * 3,
+            *[lambda: self._advance_turn(node)] * 2,
         ]
         choice(changes)()
 
@@ -193,3 +220,4 @@ def test_the_page_agrees_with_its_agent(cluster: Cluster, a: Disco, b: Disco, se
         then = a.at(datetime.fromtimestamp(truth.at / 1000, UTC), all=True)
         faults += faults_at(truth, page, {it.name: it.state for it in then})
     assert faults == []
+    assert story.steps_with_turns or seed > 1
