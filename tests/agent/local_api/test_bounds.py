@@ -41,6 +41,13 @@ WAITS = {"wait_ms", "ready_ms", "resumed"}  # with other arguments, they may del
 REQUIRED = {"topic": "room", "topics": ["room"], "key": "k", "event": "e", "word": "pass"}
 REQUIRED |= {"on": True, "ms": 2**52, "kind": "watch", "watch": 1, "batches": 1, "stream": 1}
 REQUIRED |= {"door": "dns", "troubles": [], "via": "socket", "action": "install", "check": "c"}
+OF_OPERATION = {
+    "register": {"service": "web", "lifetime": STATIC},
+    "add-check": {"check": ttl()},
+    "add-node-check": {"check": ttl()},
+    "change-traffic": {"action": "pause", "service": "web", "force": True, "in_advance": True},
+    "take-turn": {"keep": {"web": 0}},
+}
 
 
 class East:
@@ -55,30 +62,26 @@ class East:
     def prepare(self, operation, given):
         """Create what a request names; return it with the other arguments that it needs."""
         takes, ask = OPERATIONS[operation].arguments, self.asker.ask
+        number = next(self._numbers) + 1
         usual = {name: REQUIRED.get(name) for name in OPERATIONS[operation].required}
-        name = given.get("id") or f"i{next(self._numbers)}"
+        usual |= {"dc": "west"} if "dc" in takes and operation != "get" else {}
+        usual |= OF_OPERATION.get(operation, {})
+        name = given.get("id") or f"1.{number}"
         check = ttl(id=given["check"]) if isinstance(given.get("check"), str) else ttl()
-        if operation.startswith("add-"):
-            usual["check"] = check
+        if given.keys() & {"registered_ms", "updated_ms"}:  # only a restoration uses them
+            usual |= {"ref": [1, 1], "id": name}
         if operation in ("retrack", "untrack"):
             usual["id"] = ask("track", topic=given.get("topic", "room"), key="k")["row"][1]
         elif operation == "register":
-            usual |= {"service": "web", "id": name, "lifetime": STATIC}
+            usual["id"] = name
         elif "id" in takes and operation != "track":
             usual["id"] = name
             ask("register", service="web", id=name, lifetime=LEASE, checks=[check], replace=True)
         elif operation in ("remove-node-check", "node-ttl"):
             with suppress(InvalidRequest):  # the node has too many
                 ask("add-node-check", check=check)
-        elif operation == "change-traffic":
-            usual |= {"action": "pause", "service": "web", "force": True, "in_advance": True}
         elif operation == "take-turn":
             ask("maint", on=False)
-            usual["keep"] = {"web": 0}
-        if given.keys() & {"registered_ms", "updated_ms"}:  # only a restoration uses them
-            usual |= {"ref": [1, 1], "id": usual.get("id", f"1.{next(self._numbers) + 1}")}
-        if "dc" in takes and operation != "get":
-            usual["dc"] = "west"
         return usual | given
 
     def accepts(self, operation, **arguments):
