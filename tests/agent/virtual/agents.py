@@ -10,6 +10,7 @@ import itertools
 import random
 import shutil
 import socket
+from dataclasses import replace
 from types import SimpleNamespace
 
 import msgpack
@@ -170,6 +171,17 @@ class Agent:
         self._hosts.loop.call_soon(lambda: self._supervisor.request_stop(leave=leave))
         self._hosts.wait()
         assert not self.is_running
+
+    def terminate(self, monkeypatch, *, is_shutdown, **settings):
+        """Send it SIGTERM, as systemd does."""
+        it = self._supervisor
+        it.config = replace(it.config, **settings)
+        with monkeypatch.context() as patch:
+            patch.setattr(type(it._manager), "listens", True)
+            asking = SimpleNamespace(run=lambda _: asyncio.sleep(0, is_shutdown))
+            patch.setattr(supervisor, "StallGuard", lambda _: asking)  # its thread has real time
+            self._hosts.loop.call_soon(it.terminate)
+            self._hosts.wait_until(lambda: not self.is_running)
 
     def kill(self):
         """End it, and undo all that it writes while it ends."""

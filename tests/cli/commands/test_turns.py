@@ -14,6 +14,7 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = pytest.mark.thorough
 
 WAIT = ("maint", "on", "--wait-turn")
+QUICK = "--settle=0s"
 
 
 @pytest.fixture
@@ -37,7 +38,9 @@ def test_hosts_that_start_together_take_their_turns(cluster):
     with ExitStack() as stack:
         disco = stack.enter_context(Disco(cluster["a"].socket, timeout=DEADLINE))
         waiting = {
-            node: stack.enter_context(Running([*ARGV, "--socket", it.socket, *WAIT, "--reason=os"]))
+            node: stack.enter_context(
+                Running([*ARGV, "--socket", it.socket, *WAIT, "--reason=os", QUICK])
+            )
             for node, it in cluster.agents.items()
         }
         while waiting:
@@ -82,7 +85,7 @@ def test_a_real_port_must_listen_again(cluster):
         address = reserved.getsockname()
         disco.register("db", address=address[0], port=address[1], static=True, hold=False)
         with socket.create_server(address, reuse_port=True):
-            assert disco.wait_turn(keep={"db": 0}) == []
+            assert disco.wait_turn(keep={"db": 0}, settle=0) == []
         disco.maint(None, on=False)
         cluster["a"].logged("turn: waiting for db")
         with Disco(cluster["b"].socket, timeout=DEADLINE) as other:

@@ -1,21 +1,21 @@
-"""Counts this host's instances before and after its maintenance, to tell when it is back."""
+"""Observes this host's instances and their ports, before and after the maintenance of a turn."""
 
 import asyncio
-from collections.abc import Collection
-from itertools import batched
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from discoagent.agent.stored.turn import Headcount
 from discoagent.core.effects import DialOutcome
 from discoagent.core.entry import Kind
 from discoagent.core.replica import Replica
+from discoagent.core.traffic import RuleMap
+from discoagent.core.turn_end import Observed, pauses_among
 from discoagent.endpoints import Endpoint, host_of, is_literal, is_loopback
 from discoagent.errors import AgentUnavailable
 from discoagent.mesh.dialling import try_unseen
 from discoagent.model.instance import USABLE_STATES, Body, body_of
 from discoagent.system import network
+from discoagent.system.slices import in_slices
 
-ENTRIES_PER_TURN = 500
 PORTS_AT_ONCE = 32
 PORTS_SECONDS = 2.0  # for all ports; those of this host answer at once, unless a firewall drops
 
@@ -39,36 +39,35 @@ class OwnInstance(NamedTuple):
 
 
 async def own_instances(replica: Replica) -> list[OwnInstance]:
-    """Return the instances of this node; other work gets turns meanwhile."""
+    """Return the instances of this node; other work runs meanwhile."""
     found, is_here = [], {host_of(replica.endpoint): True}
-    entries = [it for it in replica.own if it.kind is Kind.SERVICE]
-    for some in batched(entries, ENTRIES_PER_TURN, strict=False):
-        for entry in some:
-            body = Body.unpack(body_of(entry))
-            if (at := body.address) not in is_here:
-                is_here[at] = is_loopback(at) or (is_literal(at) and not network.lacks(at))
-            place = Endpoint(at, body.port) if body.port and is_here[at] else None
-            found.append(OwnInstance(entry.name, body, place))
-        await asyncio.sleep(0)
+    async for entry in in_slices([it for it in replica.own if it.kind is Kind.SERVICE]):
+        body = Body.unpack(body_of(entry))
+        if (at := body.address) not in is_here:
+            is_here[at] = is_loopback(at) or (is_literal(at) and not network.lacks(at))
+        place = Endpoint(at, body.port) if body.port and is_here[at] else None
+        found.append(OwnInstance(entry.name, body, place))
     return found
 
 
-async def count(instances: Collection[OwnInstance]) -> dict[str, Headcount]:
-    """Count by service. An unchecked instance listens only if its port accepts a connection.
+async def observe(instances: Collection[OwnInstance], rules: RuleMap, node: str) -> list[Observed]:
+    """Try the ports of the usable instances. Raises AgentUnavailable if that is not possible."""
+    # Ports that drop packets may use up the time, so those without a check come first.
+    tried = sorted((it for it in instances if it.is_usable), key=lambda it: not it.is_unchecked)
+    outcomes = await _outcomes(it.place for it in tried if it.place)
+    observed = []
+    async for it in in_slices(instances):
+        pauses = pauses_among(rules.selecting(it.service, node, it.body.tags))
+        port = outcomes.get(it.place) if it.place else None
+        observed.append(
+            Observed(it.service, it.body.ref, it.is_usable, it.is_unchecked, port, pauses)
+        )
+    return observed
 
-    Raises AgentUnavailable if the ports cannot be tried.
-    """
-    accepting = await _accepting({it.place for it in instances if it.place and it.is_unchecked})
-    counts: dict[str, Headcount] = {}
-    for it in instances:
-        total, listening = counts.get(it.service, Headcount())
-        listens = not it.is_unchecked or it.place in accepting
-        counts[it.service] = Headcount(total + 1, listening + listens)
-    return counts
 
-
-async def _accepting(places: Collection[Endpoint]) -> set[Endpoint]:
-    outcomes, waiting = dict[Endpoint, DialOutcome | None](), list(places)
+async def _outcomes(places: Iterable[Endpoint]) -> dict[Endpoint, DialOutcome | None]:
+    """Try the ports in this order, while there is time."""
+    outcomes, waiting = dict[Endpoint, DialOutcome | None](), list(dict.fromkeys(places))[::-1]
     until = asyncio.get_running_loop().time() + PORTS_SECONDS
 
     async def try_all() -> None:
@@ -81,4 +80,4 @@ async def _accepting(places: Collection[Endpoint]) -> set[Endpoint]:
     await asyncio.gather(*(try_all() for _ in waiting[:PORTS_AT_ONCE]))
     if None in outcomes.values():
         raise AgentUnavailable("this agent lacks file descriptors to try its ports", kind="limit")
-    return {place for place, it in outcomes.items() if it is DialOutcome.OPEN}
+    return outcomes

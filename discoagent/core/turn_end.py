@@ -1,0 +1,150 @@
+"""When a host's turn at maintenance ends: once its services have been back for a while. Pure.
+
+The shell calls `awaited_by` as the turn begins, and stores the result. After the maintenance it
+calls `look` about once a second, each time with the last result.
+
+    an instance counts as back if   it is usable, or a pause selects it that came after the turn
+    a service is back if            each number of its `Headcount` is as high as before the turn
+    with the floor 0, also if       one instance is back, or other hosts have a further one
+    the turn ends if                the same registrations have been back for the settling time
+"""
+
+from collections.abc import Hashable, Iterable, Mapping
+from operator import lt
+from typing import NamedTuple
+
+from discoagent.core.effects import DialOutcome
+from discoagent.core.traffic import Action, Rule
+
+type Registration = tuple[str, Hashable]  # a service, and `Observed.registration`
+
+
+class Headcount(NamedTuple):
+    """The instances of one service on this host."""
+
+    instances: int = 0
+    listening: int = 0  # those with an active check, and others whose port accepts
+    reachable: int = 0  # before the turn, those whose port accepts; after it, does not refuse
+
+
+class Observed(NamedTuple):
+    """An instance of this host."""
+
+    service: str
+    registration: Hashable  # a restart of the instance changes it
+    is_usable: bool
+    is_unchecked: bool = False  # it is usable whether or not its port is open
+    port: DialOutcome | None = None  # None: it was not tried
+    pauses: frozenset[int] = frozenset()  # the versions of those that select it
+
+
+class Awaited(NamedTuple):
+    """What must be back before a turn ends."""
+
+    services: Mapping[str, Headcount] = frozendict()
+    movable: Mapping[str, int] = frozendict()  # with the floor 0: the instances of other hosts
+    pauses: frozenset[int] = frozenset()  # the versions of those in force as the turn began
+
+
+class Progress(NamedTuple):
+    """How far this host has come since its maintenance ended."""
+
+    missing: tuple[str, ...] = ()
+    unsteady: frozenset[str] = frozenset()  # services that were back, and have failed again
+    back_since: float | None = None
+    lasting: Mapping[Registration, Headcount] = frozendict()  # what has been back since then
+
+    def has_settled(self, now: float, seconds: float) -> bool:
+        """Return whether the turn ends."""
+        return self.back_since is not None and now - self.back_since >= seconds
+
+
+def pauses_among(rules: Iterable[Rule]) -> frozenset[int]:
+    """Return the versions of the pauses."""
+    return frozenset(it.version for it in rules if it.action is Action.PAUSE)
+
+
+def awaited_by(
+    own: Iterable[Observed],
+    movable: Mapping[str, int],
+    pauses: frozenset[int],
+    former: Awaited | None,
+) -> Awaited:
+    """Return what a turn awaits. If it continues a `former` one, it awaits that one's too.
+
+    `movable` has the usable instances of other hosts, for each service with the floor 0.
+    """
+    former = former or Awaited(pauses=pauses)
+    services = dict(former.services)
+    usable = ((it.service, _before(it)) for it in own if it.is_usable and not it.pauses)
+    for service, it in _counted(usable).items():
+        services[service] = Headcount(*map(max, it, services.get(service, it), strict=True))
+    movable = {name: it for name, it in {**movable, **former.movable}.items() if name in services}
+    return Awaited(services, movable, former.pauses)
+
+
+def look(
+    awaited: Awaited,
+    last: Progress,
+    own: Iterable[Observed],
+    elsewhere: Mapping[str, int],
+    now: float,
+) -> Progress:
+    """Return the progress. `elsewhere` has the usable instances of other hosts, as `movable`."""
+    needed = _needed(awaited, elsewhere)
+    # Versions are compared as a set, because the authors' clocks may be wrong.
+    is_back = (it for it in own if (it.pauses - awaited.pauses if it.pauses else it.is_usable))
+    back = {(it.service, it.registration): _after(it) for it in is_back}
+    # A service that crashes may be registered again before the next look.
+    lasting = {
+        key: Headcount(*map(min, it, back[key], strict=True))
+        for key, it in last.lasting.items()
+        if key in back
+    }
+    failed = () if last.back_since is None else _lacking(needed, lasting)
+    unsteady = last.unsteady.union(failed)
+    if missing := _lacking(needed, back):
+        return Progress(missing, unsteady)
+    if last.back_since is None or failed:
+        return Progress((), unsteady, now, back)
+    return Progress((), unsteady, last.back_since, lasting)
+
+
+def _needed(awaited: Awaited, elsewhere: Mapping[str, int]) -> dict[str, Headcount]:
+    needed = dict(awaited.services)
+    for service, before in awaited.movable.items():
+        if elsewhere[service] > before:
+            del needed[service]
+        else:
+            needed[service] = Headcount(*(min(number, 1) for number in needed[service]))
+    return needed
+
+
+def _before(it: Observed) -> Headcount:
+    accepts = it.port is DialOutcome.OPEN
+    return Headcount(1, accepts or not it.is_unchecked, accepts)
+
+
+def _after(it: Observed) -> Headcount:
+    if it.pauses:  # it gets no calls, so its server may be stopped
+        return Headcount(1, 1, 1)
+    # A check's result may be old. Only a refusal overrules it: a silent port may be firewalled.
+    return _before(it)._replace(reachable=it.port is not DialOutcome.REFUSED)
+
+
+def _counted(instances: Iterable[tuple[str, Headcount]]) -> dict[str, Headcount]:
+    by_service: dict[str, list[Headcount]] = {}
+    for service, it in instances:
+        by_service.setdefault(service, []).append(it)
+    return {name: Headcount(*map(sum, zip(*it, strict=True))) for name, it in by_service.items()}
+
+
+def _lacking(
+    needed: Mapping[str, Headcount], found: Mapping[Registration, Headcount]
+) -> tuple[str, ...]:
+    counts = _counted((service, it) for (service, _), it in found.items())
+    return tuple(
+        name
+        for name, it in needed.items()
+        if any(map(lt, counts.get(name, Headcount()), it, strict=True))
+    )
