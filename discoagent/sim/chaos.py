@@ -20,6 +20,7 @@ from discoagent.sim.model import CheckFailed, Snapshot, members_of
 from discoagent.sim.profile import LARGE, Profile
 from discoagent.sim.timeline import Progress
 from discoagent.sim.traffic import RuledHost
+from discoagent.sim.turn_work import disturb
 from discoagent.sim.turns import TurnHost
 from discoagent.sim.world import Restore, World
 
@@ -195,13 +196,20 @@ class Chaos:
         """Let some hosts attempt a turn or a guarded pause, or end the pauses."""
         world, rng = self._world, self._rng
         floors = dict.fromkeys(SERVICES, 1 + world.seed % 2)
+        # A punctual world checks each pause, which cannot foresee the return of an empty service.
+        if world.seed % 5 < len(SERVICES) and not world.profile.is_punctual:
+            floors[SERVICES[world.seed % 5]] = 0
         at_once, what = rng.choice((1, 2, 5)), rng.random()
         for name in rng.sample(world.names, rng.choice((1, 2, len(world.names)))):
             host = world.hosts[name]
             if not (isinstance(host, TurnHost) and host.awake and host.has_met_its_peers):
                 continue
             if what < 0.6:
-                host.attempt(Demand(Selector(node=host.node), floors, at_once), rng.uniform(1, 4))
+                demand, seconds = (
+                    Demand(Selector(node=host.node), floors, at_once),
+                    rng.uniform(1, 4),
+                )
+                host.attempt(demand, seconds, partial(disturb, world, host, seconds))
             elif what < 0.8:
                 host.attempt(Demand(Selector(node=world.hosts[rng.choice(world.names)].node)))
             else:

@@ -19,6 +19,7 @@ from discoagent.core.peer import Peer
 from discoagent.core.replica import Replica
 from discoagent.core.rule_exchange import RuleExchange
 from discoagent.core.traffic import Action, RuleMap
+from discoagent.sim.turn_checks import OwnTurn
 
 CHECKPOINT = 64  # steps between two stored states of an incarnation
 ACTOR_BYTES = 1_500
@@ -291,6 +292,7 @@ class Snapshot:
     former: FormerPeers
     exchange: RuleExchange | None = None  # in worlds with traffic rules
     maintenance: tuple[float | None, frozenset[Key]] = (None, frozenset())  # in those with turns
+    own_turn: OwnTurn | None = None  # the same
 
 
 def settled_entry(record: MemberRecord) -> Entry:

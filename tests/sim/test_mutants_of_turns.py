@@ -1,9 +1,13 @@
-"""Deliberate bugs in the guard of turns and pauses."""
+"""Deliberate bugs in the guard of turns and pauses, and in the end of a turn."""
+
+from functools import partial
 
 import pytest
 
+from discoagent.core import turn_end
 from discoagent.core.guard import Attempt
 from discoagent.sim.turns import TurnHost
+from tests.sim import test_turn_ends as ends
 from tests.sim import test_turns as stories
 from tests.sim.mutation import Mutants, rewrite
 
@@ -38,6 +42,74 @@ def the_flag_falls_early(patch):
 @mutants.caught_by(stories.test_hosts_that_keep_trying_each_get_one_turn_at_a_time)
 def the_pace_is_ignored(patch):
     patch.setattr(Attempt, "_excess_turns", lambda _: [])
+
+
+@mutants.caught_by(ends.test_a_healthy_host_settles)
+def no_turn_settles(patch):
+    rewrite(patch, turn_end.Progress, "has_settled", ">= seconds", ">= 0")
+
+
+@mutants.caught_by(
+    partial(ends.test_a_server_that_dies_while_its_host_settles_holds_the_turn, "i0")
+)
+def a_refusal_does_not_overrule_a_check(patch):
+    rewrite(patch, turn_end, "_after", "it.port is not DialOutcome.REFUSED", "1")
+
+
+@mutants.caught_by(
+    partial(ends.test_a_server_that_dies_while_its_host_settles_holds_the_turn, "i1")
+)
+def ports_are_not_tried(patch):
+    rewrite(patch, turn_end, "_before", "it.port is DialOutcome.OPEN", "False")
+
+
+@mutants.caught_by(ends.test_a_udp_service_holds_nothing_up)
+def each_port_must_accept(patch):
+    rewrite(patch, turn_end, "_before", "it.is_unchecked, accepts)", "it.is_unchecked, 1)")
+
+
+@mutants.caught_by(ends.test_a_crash_loop_holds_the_turn)
+def a_restart_is_no_break(patch):
+    rewrite(patch, turn_end, "look", "is None or failed:", "is None:")
+
+
+@mutants.caught_by(ends.test_an_earlier_pause_does_not_stand_in)
+def any_pause_counts(patch):
+    rewrite(patch, turn_end, "look", "it.pauses - awaited.pauses", "True")
+
+
+@mutants.caught_by(ends.test_a_later_pause_does)
+def no_pause_counts(patch):
+    rewrite(patch, turn_end, "look", "it.pauses - awaited.pauses", "False")
+
+
+@mutants.caught_by(ends.test_a_later_pause_does)
+def a_paused_server_must_run(patch):
+    rewrite(patch, turn_end, "_after", "if it.pauses:", "if False:")
+
+
+@mutants.caught_by(ends.test_with_the_floor_0_a_service_may_shrink_to_one)
+def the_floor_0_needs_all_instances(patch):
+    rewrite(patch, turn_end, "_needed", "min(number, 1)", "number")
+
+
+@mutants.caught_by(
+    partial(ends.test_with_the_floor_0_only_a_further_instance_elsewhere_stands_in, True)
+)
+def no_service_may_move(patch):
+    rewrite(patch, turn_end, "_needed", "elsewhere[service] > before", "False")
+
+
+@mutants.caught_by(
+    partial(ends.test_with_the_floor_0_only_a_further_instance_elsewhere_stands_in, False)
+)
+def any_instance_elsewhere_stands_in(patch):
+    rewrite(patch, turn_end, "_needed", "> before", "> 0")
+
+
+@mutants.caught_by(ends.test_a_further_job_awaits_what_the_first_one_did)
+def a_further_job_counts_anew(patch):
+    rewrite(patch, turn_end, "awaited_by", "former or Awaited", "Awaited")
 
 
 @pytest.mark.parametrize("name", mutants.params())
