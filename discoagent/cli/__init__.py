@@ -6,6 +6,8 @@ completion    shell completion
 output        the formats of `-o`
 views         the columns and lines of the human formats
 child         child processes, their signals and their registration
+turn_wait     the wait for this host's turn, beside its other jobs
+turn_job      a command that runs within that turn
 inheritance   the environment of a wrapped command
 absent_agent  `--wait-for-agent`
 programs      where the programs of this installation are

@@ -21,7 +21,7 @@ from tests.cli.ctl import ARGV, Ask, command, ctl, environment
 pytestmark = pytest.mark.thorough
 
 PROMISED = {
-    *("broadcast", "check", "datacenters", "listen", "lookups", "traffic"),
+    *("broadcast", "check", "datacenters", "listen", "lookups", "traffic", "turn"),
     *("list", "services", "get", "resolve", "register", "run", "update", "deregister", "ttl"),
     *("renew", "maint", "drain", "presence", "track", "retrack", "untrack", "watch", "wait"),
     *("members", "join", "leave", "forget", "status", "ping", "converged", "why", "history", "at"),

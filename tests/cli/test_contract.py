@@ -27,6 +27,7 @@ WITHOUT_JSON = {
     "render": "a file",
     "run": "what its command prints",
     "sd": "the format of Prometheus",
+    "turn": "what its command prints",
 }
 OPEN = {"check.json", "meta.json"}  # whose objects may have more
 # What is asked (of agent a), the schema and the shape of what is printed, and the exit code.

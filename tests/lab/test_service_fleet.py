@@ -150,18 +150,19 @@ def test_the_rolling_deployment_of_the_guide(startup: int) -> None:
             host.write("/run/startup", "0")
             host.check("systemctl", "start", "web")
             login = shlex.join(host.command("env", "PATH=/usr/local/bin:/usr/bin", "sh", "-c"))
-            logins += f'root@h{number}) {login} "$2";; '
+            logins += f'root@h{number}) shift; {login} "$*";; '
         until(lambda: len(disco.list("web")) == 3, "the old version")
         old = {it.registered_at for it in disco.list("web")}
         for host in hosts.hosts:
             host.write("/run/startup", str(startup))
-        script = f"ssh() {{ case $1 in {logins} esac; }}\n{block(guide, 'Deploy host by host')}"
+        script = f"ssh() {{ shift; case $1 in {logins} esac; }}\n"
+        script += block(guide, "Deploy host by host").replace(" turn ", " turn --settle 1s ")
 
         seen, usable = WatchedInstances(), []
         with disco.watch("web") as watch:
             while not seen.synced:
                 seen.apply(next(watch))
-            subprocess.run(["sh", "-c", script], check=True, timeout=DEADLINE + 4 * startup)
+            subprocess.run(["sh", "-c", script], check=True, timeout=3 * (DEADLINE + startup))
             while sum(it.registered_at not in old for it in seen.usable()) < 3:
                 seen.apply(next(watch))
                 usable.append(len(seen.usable()))

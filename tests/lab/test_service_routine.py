@@ -18,7 +18,6 @@ from tests.doors import tls_door
 from tests.house.project import ROOT
 from tests.lab import packages as package
 from tests.lab.documented import CLONES, block, blocks
-from tests.lab.installed import OWN_BOOT_ID
 from tests.lab.key_commands import (
     COPY,
     KEY,
@@ -59,7 +58,6 @@ ExecStart=sh -c 'until [ -e {RECOVERED} ]; do sleep 0.2; done; exec python3 -m h
 WantedBy=multi-user.target
 """
 FILES = {
-    **OWN_BOOT_ID,
     f"{UNITS}/web.service": (ROOT / "examples/systemd/web.service").read_text(),
     f"{UNITS}/db.service": LATE_SERVER,
     f"{UNITS}/cache.service": SERVER.format(port=6379),
@@ -125,7 +123,7 @@ class Fleet:
     def shut_down(self, name):
         host = self.hosts[name]
         rebooting = host.sh(REBOOT)  # the shutdown may end the command
-        assert "this node is in maintenance" in rebooting.stdout + rebooting.stderr, rebooting
+        assert "this node has its turn" in rebooting.stdout + rebooting.stderr, rebooting
         host.wait_until_off()
         self.lab.link(number_of(name), up=False)
         other = next(it for it in self.hosts.values() if it is not host)

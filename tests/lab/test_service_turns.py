@@ -13,7 +13,7 @@ import pytest
 from tests.doors.programs import get
 from tests.examples.alert_rules import evaluate, expectation, series
 from tests.house.project import ROOT
-from tests.lab.installed import BIN, OWN_BOOT_ID, PROGRAMS, installed, program
+from tests.lab.installed import BIN, PROGRAMS, installed, program
 from tests.lab.netlab import NetLab
 from tests.lab.test_service_proxies import (
     PORTS,
@@ -95,7 +95,7 @@ class Rollout:
         assert not watched(lambda: self.hosts_off() or self.proxy.turns() != {name}, seconds)
         for host in map(self.servers.get, self.waiting):
             assert is_waiting(host)
-            assert f"waiting: {name} has a turn (patches)" in patch_log(host)
+            assert f"waiting: {name} has a turn (patches, job" in patch_log(host)
 
     def wait_for_answers(self, names):
         until(partial(has_even_shares, self._answers, set(names)), f"nginx to use {set(names)}")
@@ -116,7 +116,7 @@ def boot_host(stack, lab, number, tree):
     config = f'node = "h{number}"\nbind = "{lab.ipv4(number)}:7800"\ninsecure = true\n'
     config += f'join = ["{lab.ipv4(PROXY)}:7800"]\n'
     within = lab.command(number, [])
-    return stack.enter_context(installed(config=config, tree=OWN_BOOT_ID | tree, within=within))
+    return stack.enter_context(installed(config=config, tree=tree, within=within))
 
 
 @contextmanager
@@ -170,7 +170,7 @@ def test_a_host_that_does_not_return_stops_the_rollout_and_is_named(tmp_path):
         proxy.check("systemctl", "start", "discoagent-http")
         it.stays_at(lost, 2 * SETTLE_SECONDS)
         for name in it.waiting:
-            assert f"{lost} has a turn (patches), and is away" in patch_log(it.servers[name])
+            assert re.search(f"{lost} has a turn .*, and is away", patch_log(it.servers[name]))
         assert "took a turn" not in proxy.ctl("doctor").stdout
         alert_names(None, metrics(), tmp_path)
 

@@ -1,8 +1,13 @@
-"""Turns at maintenance beside agents of the previous release, and over a rollback."""
+"""Turns at maintenance beside agents of the previous release, and over an upgrade or a rollback."""
+
+import socket
+import subprocess
 
 import pytest
 
 from discoagent import Disco, TimeoutExpired
+from discoagent.model.check import Check
+from tests.processes import Running
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
 from tests.waiting import DEADLINE, wait_until
@@ -39,3 +44,33 @@ def test_the_previous_release_counts_relays_and_survives_a_rollback(code_of):
             assert disco.wait_turn(timeout=DEADLINE) == []
         wait_until(lambda: state(old) == "passing")
         assert [it.dropped() for it in (a, old, c)] == [{}] * 3
+
+
+@pytest.mark.parametrize("is_upgrade", [True, False])
+def test_an_upgrade_or_a_rollback_within_a_job_does_not_hold_its_turn(code_of, is_upgrade):
+    before, after = (code_of(PREVIOUS), TODAY)[:: 1 if is_upgrade else -1]
+    with (
+        Site() as site,
+        socket.create_server(("127.0.0.1", 0)) as web,
+        socket.socket(type=socket.SOCK_DGRAM) as dns,
+    ):
+        (host,) = site.cluster(before)
+        dns.bind(("127.0.0.1", 0))
+        with Disco(host.socket, timeout=DEADLINE) as disco:
+            for name, server in (("web", web), ("dns", dns)):
+                place = {"address": "127.0.0.1", "port": server.getsockname()[1]}
+                disco.register(
+                    name, checks=[Check.exec(["true"])], static=True, hold=False, **place
+                )
+                disco.wait(name, timeout=DEADLINE)
+        words = ["--socket", host.socket, "turn", "--keep=web=0", "--keep=dns=0", "--drain=0s"]
+        words += ["--settle=0s", "--", "sh", "-c", "echo runs; cat"]
+        with Running([*TODAY.command("discoctl"), *words], stdin=subprocess.PIPE) as job:
+            job.line("^runs")
+            host.stop()
+            host.start(after)
+
+            job.process.stdin.close()
+
+            assert job.code() == 0
+        assert host.ask("status")["turns"] == {}
