@@ -27,7 +27,6 @@ EXEMPT = {
     "doors/xds/dispatcher.py": (1, "a TaskGroup awaits them"),
     "doors/xds/server.py": (1, "a TaskGroup awaits it"),
     "phoenix/logouts.py": (1, "it logs any exception, and retries"),
-    "phoenix/relays.py": (1, "it serves the joins that wait for it, and the next join asks again"),
     "phoenix/session.py": (3, "they serve one connection, which must not end the server"),
 }
 

@@ -7,8 +7,8 @@ const TAG_SETS_MAX = 12; // with more, as with a tag for each host, only the tag
 
 const weightOf = ({it, state}) => it.weights?.[state === "warning" ? "warning" : "passing"] ?? 1;
 
-/** Return [{tags, place, state, weight, count, share, isRuled}] of like instances, by falling share.
-    `place` names their nodes if a rule tells nodes apart. */
+/** Return [{tags, place, state, weight, count, share, isRuled}] of like instances, by falling
+    share. `place` names their nodes if a rule tells nodes apart. */
 function shares(view, service) {
   const held = service.verdict.cells.filter(it => !it.event);
   const usable = held.filter(it => USABLE.has(it.state));

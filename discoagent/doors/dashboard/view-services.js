@@ -113,5 +113,6 @@ function updateCell(element, cell, isLabelled) {
   if (label || element.label) element.textContent = label;
   element.className = element.look = look;
   element.label = label;
-  element.setAttribute("aria-label", `${label || it.node} ${it.id}: ${isPaused ? "paused" : state}`);
+  const word = isPaused ? "paused" : state;
+  element.setAttribute("aria-label", `${label || it.node} ${it.id}: ${word}`);
 }
