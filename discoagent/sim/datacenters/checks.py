@@ -254,13 +254,15 @@ def running_instances_stay(agent: Agent, watch: Watch, site: Site, event: EntryE
     """While one gateway on each side is healthy, no running instance is removed.
 
     But that gateway may have lacked it lately, because its mesh removed it or delivered it late;
-    or it is no longer exported.
+    or it is no longer exported. And by rule 6, any gateway's timeout of a handover counts.
     """
     entry = event.before
     assert entry is not None
     if site.model.of(entry).ended or not _is_exported(site.exports, entry.name):
         return
     lately = site.now - PASSED_ON_WITHIN
+    if any(it.timed_out.get(serial_of(entry), -inf) >= lately for it in site.gateways):
+        return
     if site.reloaded_at < lately and not any(
         _last_lacked(site, gateway, serial_of(entry)) >= lately
         or entry.key not in gateway.observer.shown.get(event.node, ())
