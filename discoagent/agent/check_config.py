@@ -64,7 +64,7 @@ def check_config(
 
 
 @contextmanager
-def _without_log() -> Iterator[None]:
+def without_log() -> Iterator[None]:
     """Silence the parts of the agent, for the verdict has all that they would log."""
     logging.disable()
     try:
@@ -73,7 +73,7 @@ def _without_log() -> Iterator[None]:
         logging.disable(logging.NOTSET)
 
 
-@_without_log()
+@without_log()
 def _check_agent(
     load: Callable[[list[str]], Config | None],
     doors: DoorStart,
@@ -101,7 +101,7 @@ def _check_agent(
     next_start.check_files(loaded, verdict)
     if starts_here:
         asyncio.run(next_start.check_addresses(loaded, verdict))
-    outcome = asyncio.run(_register_services(loaded))
+    outcome = asyncio.run(register_services(loaded))
     verdict.warnings += outcome.warnings
     for each in outcome.problems:
         verdict.fail(str(each))
@@ -116,7 +116,7 @@ def _trust_user_of_unit() -> None:
         safe_paths.unit_users.add(account.pw_uid)
 
 
-async def _register_services(loaded: Config) -> ReloadOutcome:
+async def register_services(loaded: Config) -> ReloadOutcome:
     """Apply the service files to an empty registry in memory, which has the real rules and limits.
 
     It is closed before the event loop gets a turn, so no health check runs.

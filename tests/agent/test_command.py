@@ -84,7 +84,11 @@ def test_a_flag_that_is_not_there(flag: str) -> None:
     [
         ("--nod", "no such option: --nod; did you mean --node?"),
         ("--zzz", "no such option: --zzz"),
-        ("extra", "got unexpected extra argument (extra)"),
+        (
+            "extra",
+            "got unexpected extra argument (extra): a service file needs "
+            "--check-config, and no --config",
+        ),
         ("--config", "option '--config' requires an argument"),
     ],
 )
