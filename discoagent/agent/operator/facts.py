@@ -31,6 +31,8 @@ class PeerFacts(NamedTuple):
     - `router_answers`: our existing connection to its port has just had an answer.
     - `heartbeats_arrive`: over our existing connection to the next port, so its agent runs.
     - `refuses_us`: it has refused this node's name or key.
+    - `has_other_key`: it accepts none of our cluster keys. `lacks_our_key`: it cannot connect.
+    - `successor`: another node that answers at its address, such as its host under a new name.
     - `instances`: those that are listed. If the peer is down, they are kept.
     """
 
@@ -53,6 +55,9 @@ class PeerFacts(NamedTuple):
     heartbeats_arrive: bool = False
     refuses_us: bool = False
     instances: int = 0
+    has_other_key: bool = False
+    lacks_our_key: bool = False
+    successor: str = ""
 
     @property
     def is_far(self) -> bool:

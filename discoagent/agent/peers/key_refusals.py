@@ -89,6 +89,11 @@ class KeyRefusals:
         """Drop the refusals by an endpoint that has accepted a key, or is no longer contacted."""
         self._clear_refusals(endpoint, outbound=True)
 
+    def is_refused_by(self, endpoint: str) -> bool:
+        """Return whether an endpoint has refused all our keys, even if the report is delayed."""
+        is_delayed = any(it.outbound and it.peer == endpoint for it in self._unreported_refusals)
+        return is_delayed or self._driver.log.is_key_refused_by(endpoint)
+
     def tick(self) -> None:
         """Report the refusals whose delay is over. Call it every two seconds."""
         self._hosts_excused_last_tick = self._recently_excused_hosts
