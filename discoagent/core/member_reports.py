@@ -202,24 +202,25 @@ def _member_report(members: Membership, peer: Peer, now: float) -> MemberReport:
 
 def views(members: Membership, now: float) -> list[MemberView]:
     """Return all known nodes for users, this one included, sorted."""
-    services = Kind.SERVICE
-    mine = members.me.count(services)
+    mine = members.me.count(Kind.SERVICE)
     own = MemberView(members.id, members.endpoint, NodeState.ALIVE, mine, 0.0, members.own.record)
-    others = [
-        MemberView(
-            peer.replica,
-            peer.endpoint,
-            peer.state,
-            peer.node.count(services),
-            max(0.0, min(now - peer.liveness.alive_at, AGE_MAX)),
-            peer.node.chain.record,
-            peer.state_reason,
-            peer.public_key,
-            peer.quarantine_reason,
-        )
-        for peer in members.peers.values()
-    ]
+    others = (view_of(peer, now) for peer in members.peers.values())
     return sorted([own, *others], key=lambda view: view.replica)
+
+
+def view_of(peer: Peer, now: float) -> MemberView:
+    """Return another node for users."""
+    return MemberView(
+        peer.replica,
+        peer.endpoint,
+        peer.state,
+        peer.node.count(Kind.SERVICE),
+        max(0.0, min(now - peer.liveness.alive_at, AGE_MAX)),
+        peer.node.chain.record,
+        peer.state_reason,
+        peer.public_key,
+        peer.quarantine_reason,
+    )
 
 
 def _milliseconds(seconds: float) -> int:

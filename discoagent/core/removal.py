@@ -11,6 +11,8 @@ from discoagent.core.membership import Membership
 from discoagent.core.peer import PRESENT, Peer
 
 BY_OPERATOR = "forgotten by an operator"  # how the evidence of such a change begins
+# The cause of a request that spares a node on each agent where it is present or has kept instances.
+ONLY_IF_ABSENT = CauseWord.NODE_DOWN
 
 
 class PendingRemoval(NamedTuple):
@@ -20,6 +22,7 @@ class PendingRemoval(NamedTuple):
     by: ReplicaId
     actor: bytes
     at: float
+    is_forced: bool = True  # see ONLY_IF_ABSENT
 
 
 class MemberRemoval:
@@ -31,14 +34,20 @@ class MemberRemoval:
         self._issued: dict[str, float] = {}  # times of our own requests
 
     def forget(self, node: str, cause: Cause, now: float) -> list[Effect]:
-        """Forget a node that is not alive, and request the same of all peers."""
+        """Forget a node that is not alive, and request the same of all peers.
+
+        If it is unknown here, the request covers each incarnation that began before `cause`.
+        """
         members = self._members
-        peer = members.peers[node]
-        assert peer.state is not NodeState.ALIVE
+        peer = members.peers.get(node)
+        assert peer is None or peer.state is not NodeState.ALIVE
         if len(self._issued) >= FORGOTTEN_MAX:
             self._drop(next(iter(self._issued)))
-        members.own.put(forget_request(peer.replica), cause)
+        until_now = ReplicaId(node, max(members.latest(node), cause.at * 1000))
+        members.own.put(forget_request(until_now if peer is None else peer.replica), cause)
         self._issued[node] = now
+        if peer is None:
+            return []
         return members.forget(peer, f"{BY_OPERATOR} on this node", _hiding(cause.actor), now)
 
     def apply_requests(self, now: float) -> list[Effect]:
@@ -50,7 +59,8 @@ class MemberRemoval:
         for by, entry, cause in requests:
             assert isinstance(entry.body, ReplicaId)
             names[entry.body.node] = None
-            self._take(PendingRemoval(entry.body, by, cause.actor if cause else b"", now))
+            word, actor, _ = cause or UNKNOWN
+            self._take(PendingRemoval(entry.body, by, actor, now, word != ONLY_IF_ABSENT))
         return self._apply_all(names, now)
 
     def tick(self, now: float) -> list[Effect]:
@@ -72,8 +82,8 @@ class MemberRemoval:
     def _take(self, pending: PendingRemoval) -> None:
         node = pending.replica.node
         known = self.pending.get(node)
-        older = known is not None and known.replica.incarnation > pending.replica.incarnation
-        if older or node == self._members.id.node:
+        is_weaker = known is not None and _strength(known) > _strength(pending)
+        if is_weaker or node == self._members.id.node:
             return
         if known is None and len(self.pending) >= FORGOTTEN_MAX:
             self._members.counters["too-many-verdicts"] += 1
@@ -91,7 +101,8 @@ class MemberRemoval:
         if _is_obsolete(peer, pending) or not self._is_in_force(pending):
             del self.pending[node]
             return []
-        if peer.state is NodeState.ALIVE:
+        is_listed = peer.state in PRESENT or peer.node.count(Kind.SERVICE)
+        if peer.state is NodeState.ALIVE or (is_listed and not pending.is_forced):
             return []
         silence = now - peer.liveness.alive_at
         if peer.state in PRESENT and silence < self._members.timing.down_after:
@@ -111,6 +122,10 @@ class MemberRemoval:
     def _drop(self, node: str) -> None:
         del self._issued[node]
         self._members.own.withdraw((*FORGOTTEN_GROUP, node), UNKNOWN)
+
+
+def _strength(pending: PendingRemoval) -> tuple[bool, int]:
+    return pending.is_forced, pending.replica.incarnation
 
 
 def _is_obsolete(peer: Peer, pending: PendingRemoval) -> bool:

@@ -18,6 +18,7 @@ from tests.benchmarks import (
     containers,
     crowd,
     flood,
+    forgetting,
     interfaces,
     lifetimes,
     lost_agents,
@@ -111,6 +112,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ["selects none of 10", "10 in maintenance", "later stalls of the exporting"],
     ),
     "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),
+    "forgetting": (partial(forgetting.main, peers=2, seconds=0.1), ["1 of 2 peers", "stall"]),
     "turns": (
         partial(turns.main, peers=3, instances=40, hosts=4, seconds=0.2),
         ["among 3 peers", "4 services", "10 services", "flags for each turn"],

@@ -19,13 +19,12 @@ from tests.processes import isolated
 
 HOLD_SECONDS = 600
 CLUSTER, AGENTS = "discoagent-cluster", "discoagent-agents"
-PATHS = {CLUSTER: "/metrics/cluster?expect=web&expect=db", AGENTS: "/metrics"}
 TARGETS = {CLUSTER: (1, 2), AGENTS: (1, 2, 3)}
 SERVICES = {1: ["web"], 2: ["web"], 3: ["web", "db", "mail"]}
 ALL = {1, 2, 3}
 
 
-def scrape(lab, job, number):
+def scrape(lab, job, number, expected=("web", "db")):
     """Return the samples of a target by metric and labels, with the `up` that Prometheus adds."""
     with closing(http.client.HTTPConnection("127.0.0.1", 8500)) as connection:
         connection.sock = lab.socket(number)
@@ -33,7 +32,8 @@ def scrape(lab, job, number):
             connection.sock.connect((connection.host, connection.port))
         except ConnectionRefusedError:
             return {"up": 0}
-        connection.request("GET", PATHS[job])
+        query = "&".join(f"expect={it}" for it in expected)
+        connection.request("GET", f"/metrics/cluster?{query}" if job == CLUSTER else "/metrics")
         response = connection.getresponse()
         text = response.read().decode()
     if response.status != 200:

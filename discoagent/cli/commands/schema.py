@@ -72,6 +72,7 @@ OUTPUTS = (
     JsonOutput("join", "joined", ARRAY),
     JsonOutput("leave", "left"),
     JsonOutput("forget", "forgotten"),
+    JsonOutput("forget --unless-listed", "forgotten", ARRAY),
     JsonOutput("ping", "ping"),
     JsonOutput("converged", "converged"),
     JsonOutput("traffic list", "traffic"),

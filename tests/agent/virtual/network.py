@@ -25,6 +25,9 @@ class Network:
     async def dial(self, endpoint, *_):
         return DialOutcome.OPEN if str(endpoint) in self.listening else DialOutcome.REFUSED
 
+    def is_cut(self, one, other):
+        return frozenset((one, other)) in self.cuts
+
     def unplug(self, endpoint):
         """End all connections of an agent without a farewell, as a kill does."""
         if self.listening.pop(endpoint, None):
@@ -50,7 +53,10 @@ class _Transport:
         self._heartbeats = []
         self.bound = endpoints.parse(bind)
         self.counters, self.nonsense = Counter(), Counter()
-        self.dial = network.dial
+
+    async def dial(self, endpoint, *_):
+        is_cut = self._network.is_cut(self._endpoint, endpoint)
+        return DialOutcome.SILENT if is_cut else await self._network.dial(endpoint)
 
     @property
     def _is_plugged(self):
@@ -86,7 +92,7 @@ class _Transport:
                 self._soon(self._on_link, endpoint, peer is not None)
 
     def _reachable(self, endpoint):
-        is_cut = frozenset((self._endpoint, endpoint)) in self._network.cuts
+        is_cut = self._network.is_cut(self._endpoint, endpoint)
         peer = self._network.listening.get(endpoint) if self._is_plugged and not is_cut else None
         if peer is None or peer._keys.cluster[0] in self._keys.cluster:
             return peer

@@ -173,6 +173,9 @@ class Swarm:
                     if number % int(every):
                         peer.is_dead = True
                         del self._reports[peer]
+            case ["silence"]:
+                for connection in [end for it in self.peers if it.is_dead for end in it.accepted]:
+                    connection.close()
         return json.dumps(Outcome.of([peer.view for peer in self.peers], time.monotonic()))
 
     def _command(self) -> None:
@@ -220,6 +223,10 @@ class SwarmProcess:
     def keep(self, every: int) -> None:
         """Let all peers but every so many die; they hang up on each new connection."""
         self._running.ask(f"keep {every}")
+
+    def silence_the_dead(self) -> None:
+        """End the agent's connections to the dead peers, and thereby their heartbeats."""
+        self._running.ask("silence")
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Runs a command of `render` in a shell, for a limited time.
+"""Runs a command, such as that of `render --exec`, for a limited time.
 
 What a command leaves behind in time, such as a daemon, is never touched.
 """
@@ -6,33 +6,41 @@ What a command leaves behind in time, such as a daemon, is never touched.
 import os
 import signal
 import subprocess
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 
 from discoagent.system.proc import children
 
 
 def run_script(script: str, seconds: float) -> int | None:
-    """Return the exit code of a script, or None if it was killed with its children for its time.
+    """Return the exit code of a script, or None if it was killed with its children for its time."""
+    try:
+        with killed_with_children(["/bin/sh", "-c", script], stdout=2) as shell:  # ours is for data
+            return shell.wait(seconds)
+    except subprocess.TimeoutExpired:
+        return None
+
+
+@contextmanager
+def killed_with_children(argv: Sequence[str], *, stdout: int) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a command; if the block fails, kill it with its children.
 
     It gets a process group of its own, except on a terminal: there that would keep Ctrl-C from it,
     and stop a `sudo` that asks for a password.
     """
     apart = not _has_terminal()
-    with subprocess.Popen(  # its output goes to stderr: stdout is for data
-        ["/bin/sh", "-c", script],
-        stdin=subprocess.DEVNULL,
-        stdout=2,
-        process_group=0 if apart else None,
-    ) as shell:
+    with subprocess.Popen(
+        argv, stdin=subprocess.DEVNULL, stdout=stdout, process_group=0 if apart else None
+    ) as process:
         try:
-            return shell.wait(seconds)
-        except subprocess.TimeoutExpired:
-            for pid in [-shell.pid] if apart else _descendants(shell.pid):
+            yield process
+        except Exception:
+            for pid in [-process.pid] if apart else _descendants(process.pid):
                 with suppress(ProcessLookupError, PermissionError):
                     os.kill(pid, signal.SIGKILL)
-            return None
+            raise
         finally:
-            shell.kill()  # no effect if it has ended
+            process.kill()  # no effect if it has ended
 
 
 def _has_terminal() -> bool:
