@@ -86,8 +86,10 @@ def test_a_flag_that_is_not_there(flag: str) -> None:
         ("--zzz", "no such option: --zzz"),
         (
             "extra",
-            "got unexpected extra argument (extra): a service file needs "
-            "--check-config, and no --config",
+            (
+                "got unexpected extra argument (extra): a service file needs "
+                "--check-config, and no --config"
+            ),
         ),
         ("--config", "option '--config' requires an argument"),
     ],
