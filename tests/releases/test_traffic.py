@@ -5,7 +5,8 @@ from signal import SIGKILL, SIGTERM
 import pytest
 
 from discoagent.client import Disco
-from tests.agent.harness import Raw
+from discoagent.model.cluster_key import ClusterKey
+from tests.agent.harness import Raw, own_loopback
 from tests.releases.known import PREVIOUS
 from tests.releases.running import TODAY, Site
 from tests.waiting import DEADLINE, wait_until
@@ -50,3 +51,27 @@ def test_rules_hold_in_a_mixed_cluster_and_over_a_rollback(code_of, end):
         all_show(dict.fromkeys("abc", ("passing", 5)))
         assert {it.weights["warning"] for it in disco.list("api")} == {OWN["warning"]}
         assert old.dropped() == {}
+
+
+def test_a_rollback_and_an_upgrade_keep_the_rules_and_a_move_drops_them(code_of):
+    """The previous release does not store the rules' cluster, and may have got other settings."""
+    with Site(keyed=True) as site:
+        host, key_file = site.host("a"), site.directory / "cluster.key"
+
+        def rules_after_start(code, seed, *, new_key=False):
+            if new_key:
+                key_file.write_text(ClusterKey.new().to_text())
+            host.start(code, "--join", f"{own_loopback()}:{seed}")
+            rules = host.ask("traffic")["rules"]
+            host.stop()
+            return [it["service"] for it in rules]
+
+        host.start(TODAY)
+        host.ask("change-traffic", action="pause", service="api", force=True, in_advance=True)
+        host.stop()
+
+        assert rules_after_start(code_of(PREVIOUS), 1) == ["api"]
+        assert rules_after_start(code_of(PREVIOUS), 1, new_key=True) == ["api"]
+        assert rules_after_start(TODAY, 1) == ["api"]
+        assert rules_after_start(TODAY, 3, new_key=True) == []
+        assert rules_after_start(code_of(PREVIOUS), 3) == []

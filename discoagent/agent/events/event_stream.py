@@ -39,7 +39,8 @@ class EventStream:
             wall_ms=wall_ms,
         )
         rows = former.entries
-        has_silent_changes = has_unapplied_rules(rows) or may_be_published_otherwise(rows)
+        has_other_rules = has_unapplied_rules(rows, context.cluster_mark)
+        has_silent_changes = has_other_rules or may_be_published_otherwise(rows)
         clock = None if has_silent_changes else clock_of(rows)
         continues = continued(former, self._me, clock)
         self._event_log = EventLog(replica, wall_ms, continues)
