@@ -56,17 +56,13 @@ class Rollout:
         self.waiting = set(servers)
 
     def begin(self):
-        """Let all timers elapse together, and only in this boot."""
+        """Let all timers elapse together."""
         self.wait_for_answers(self.servers)
         self._answers.clear()
         hosts = self.servers.values()
         for host in hosts:
-            host.write(TIMER, re.sub("OnCalendar=.*", "OnCalendar=2001-01-01", PATCH_UNITS[TIMER]))
-            host.path(AT_ONCE).parent.mkdir()
-            host.write(AT_ONCE, "[Timer]\nOnActiveSec=1ms\n")
-            host.check("systemctl", "enable", "patch.timer")
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda it: it.check("systemctl", "start", "patch.timer"), hosts))
+            arm_timer(host)
+        start_timers(hosts)
         for host in hosts:
             until(lambda host=host: is_waiting(host), "its timer")
 
@@ -102,6 +98,19 @@ class Rollout:
 
     def failures(self):
         return [it for it in self._answers if it not in self.servers]
+
+
+def arm_timer(host):
+    """Let the timer elapse as soon as it is started, but only in this boot."""
+    host.write(TIMER, re.sub("OnCalendar=.*", "OnCalendar=2001-01-01", PATCH_UNITS[TIMER]))
+    host.path(AT_ONCE).parent.mkdir()
+    host.write(AT_ONCE, "[Timer]\nOnActiveSec=1ms\n")
+    host.check("systemctl", "enable", "patch.timer")
+
+
+def start_timers(hosts):
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda it: it.check("systemctl", "start", "patch.timer"), hosts))
 
 
 def is_waiting(host):

@@ -59,9 +59,7 @@ def test_an_upgrade_or_a_rollback_within_a_job_does_not_hold_its_turn(code_of, i
         with Disco(host.socket, timeout=DEADLINE) as disco:
             for name, server in (("web", web), ("dns", dns)):
                 place = {"address": "127.0.0.1", "port": server.getsockname()[1]}
-                disco.register(
-                    name, checks=[Check.exec(["true"])], static=True, hold=False, **place
-                )
+                disco.register(name, check=Check.exec(["true"]), static=True, hold=False, **place)
                 disco.wait(name, timeout=DEADLINE)
         words = ["--socket", host.socket, "turn", "--keep=web=0", "--keep=dns=0", "--drain=0s"]
         words += ["--settle=0s", "--", "sh", "-c", "echo runs; cat"]

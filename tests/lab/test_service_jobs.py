@@ -1,0 +1,257 @@
+"""The manual's jobs on hosts with a real systemd: patches, deployments and an Ansible play.
+
+nginx on host 1 passes steady POSTs to three servers, and repeats none. Their instances are static,
+and have a check that is too slow to notice a restart.
+"""
+
+import re
+import shlex
+import shutil
+import subprocess
+import time
+from contextlib import ExitStack, contextmanager
+from functools import partial
+
+import pytest
+
+from tests.doors.programs import get
+from tests.lab.documented import block
+from tests.lab.installed import BY_NAME, installed
+from tests.lab.netlab import NetLab
+from tests.lab.test_service_proxies import PORTS, by_unit, guide_block, has_even_shares, requesting
+from tests.lab.test_service_turns import (
+    PATCH_UNITS,
+    PROXY,
+    SERVERS,
+    arm_timer,
+    boot_host,
+    start_timers,
+)
+from tests.lab.waiting import until
+from tests.manual.documents import MANUAL
+
+pytestmark = [pytest.mark.lab, pytest.mark.release_only, pytest.mark.timeout(900)]
+
+ROLLOUT_SECONDS = 600
+FLOORS = "--keep db-primary=0"
+DEPLOYMENT = block(MANUAL / "services.md", "Deploy host by host")
+PLAY = re.search(r"(?ms)^```yaml\n(.*?)^```", (MANUAL / "turns.md").read_text(encoding="utf-8"))[1]
+STARTS, PATCHED, BROKEN, PRIMARY = "/srv/starts", "/srv/patched", "/srv/broken", "/run/primary"
+SERVER = f"""#!/usr/bin/python3
+import http.server, pathlib, sys, time
+port, name = int(sys.argv[1]), pathlib.Path("/srv/name").read_bytes()
+if port == 8080:
+    print(time.time(), file=open("{STARTS}", "a"), flush=True)
+    time.sleep(3_600 if pathlib.Path("{BROKEN}").exists() else 4)
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(name if port == 8080 else b"the idle colour")
+
+    def log_message(self, *_):
+        pass
+
+http.server.ThreadingHTTPServer(("", port), Handler).serve_forever()
+"""
+UNIT = "[Service]\nExecStart=/srv/server {}\n[Install]\nWantedBy=multi-user.target\n"
+SERVICES = f"""
+[[service]]
+name = "web"
+port = 8080
+tags = ["blue"]
+check = [{{ tcp = true, interval = "10m" }}]
+
+[[service]]
+name = "web"
+port = 8081
+tags = ["green"]
+check = [{{ tcp = true, interval = "10m" }}]
+
+[[service]]
+name = "db-primary"
+port = 5432
+check = [{{ exec = "test -e {PRIMARY} || exit 2", interval = "1s" }}]
+"""
+TREE = {
+    **{name: it.replace(" turn ", f" turn {FLOORS} ") for name, it in PATCH_UNITS.items()},
+    "/usr/local/sbin/install-patches": f"#!/bin/sh\necho once >> {PATCHED}\n",
+    "/etc/discoagent/services.d/all.toml": SERVICES,
+    "/etc/systemd/system/web.service": UNIT.format(8080),
+    "/etc/systemd/system/green.service": UNIT.format(8081),
+    "/etc/systemd/system/db.service": UNIT.format(5432),
+    "/srv/server": SERVER,
+}
+# It reaches a host by the file of that name, and fails as ssh does while the host is off.
+SSH = """#!/bin/sh
+while [ $# -gt 0 ]; do host=${1#root@}; shift; case $host in h[0-9]) break; esac; done
+login=$(cat "$(dirname "$0")/$host") || exit 255
+eval "$login" '"$*"'
+"""
+
+
+class Site:
+    """The servers by name. It switches a host on again, and fails its database over meanwhile."""
+
+    def __init__(self, stack, directory, proxy, servers):
+        self._stack = stack
+        self.directory, self.proxy, self.servers = directory, proxy, servers
+        self.boots = []
+        (directory / "ssh").write_text(SSH)
+        (directory / "ssh").chmod(0o755)
+        for name in servers:
+            self._allow_logins(name)
+        self._promote(min(servers))
+
+    def _allow_logins(self, name):
+        login = self.servers[name].command("env", "-i", "PATH=/usr/local/bin:/usr/bin", "sh", "-c")
+        (self.directory / name).write_text(shlex.join(login))
+
+    def _promote(self, name):
+        self.primary = name
+        self.servers[name].path(PRIMARY).touch()
+
+    def switch_on_hosts(self):
+        for name in [name for name, it in self.servers.items() if it.is_off()]:
+            (self.directory / name).unlink()
+            assert self.proxy.turns() == {name}
+            if name == self.primary:
+                self._promote(max(self.servers.keys() - {name}))
+            self.servers[name].switch_on()
+            self._allow_logins(name)
+            self.boots.append(name)
+
+    def start(self, *argv):
+        environ = {"PATH": f"{self.directory}:/usr/bin:/bin", "HOME": str(self.directory)}
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "text": True}
+        environ["LC_ALL"] = "C.UTF-8"
+        process = subprocess.Popen(argv, env=environ, stderr=subprocess.STDOUT, **pipes)
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        return process
+
+    def deploy(self, *names, options=""):
+        loop = DEPLOYMENT.replace("h1 h2 h3", " ".join(names))
+        return self.start("sh", "-c", loop.replace(" turn ", f" turn {FLOORS} {options} "))
+
+    def lines(self, path):
+        """Return the number of lines that each host has in a file."""
+        files = {name: it.path(path) for name, it in self.servers.items()}
+        return {name: len(it.read_text().splitlines()) for name, it in files.items()}
+
+    def finish(self, is_done):
+        def look():
+            self.switch_on_hosts()
+            return is_done() and not self.proxy.turns()
+
+        until(look, "the rollout to end", ROLLOUT_SECONDS)
+
+
+@contextmanager
+def site(directory):
+    """Yield a site that is serving, and demand afterwards that no request has failed."""
+    with NetLab(len(SERVERS) + 1) as lab, ExitStack() as stack:
+        proxy = boot_host(stack, lab, PROXY, {})
+        proxy.check("systemctl", "start", "discoagent", "nginx")
+        proxy.check(*BY_NAME, "discoctl", "traffic", "pause", "web", "--tag=green", "--in-advance")
+        servers = {
+            f"h{it}": boot_host(stack, lab, it, TREE | {"/srv/name": f"h{it}"}) for it in SERVERS
+        }
+        for host in servers.values():
+            host.check("systemctl", "enable", "--now", "discoagent", "web", "green", "db")
+        made = Site(stack, directory, proxy, servers)
+        by_unit(proxy, guide_block("nginx", "jinja").replace("error timeout;", "off;"))
+        answers = stack.enter_context(requesting(lab, partial(get, PORTS["nginx"], method="POST")))
+        until(partial(has_even_shares, answers, set(servers)), "nginx to use all servers")
+        proxy.check(*BY_NAME, "discoctl", "wait", "db-primary")
+        answers.clear()
+        yield made
+        assert set(answers) == set(servers)
+
+
+def test_patches_and_a_deployment_begin_in_the_same_second(tmp_path):
+    with site(tmp_path) as it:
+        for host in it.servers.values():
+            arm_timer(host)
+        deploying = {name: it.deploy(name) for name in it.servers}
+        start_timers(it.servers.values())
+
+        def is_done():
+            for name, loop in list(deploying.items()):
+                if loop.poll() is None or it.servers[name].is_off():
+                    continue
+                said = loop.communicate()[0]
+                assert f"{name} is not back" not in said
+                del deploying[name]
+                if loop.returncode:  # a reboot has stopped it
+                    deploying[name] = it.deploy(name)
+            return not deploying and len(it.boots) == len(it.servers)
+
+        it.finish(is_done)
+
+        assert sorted(it.boots) == sorted(it.servers)
+        assert it.lines(PATCHED) == dict.fromkeys(it.servers, 1)
+        assert it.lines(STARTS) == dict.fromkeys(it.servers, 3)  # the first, a boot, a deployment
+
+
+def test_a_deployment_and_the_patches_stop_at_a_broken_host(tmp_path):
+    with site(tmp_path) as it:
+        it.servers["h3"].path(BROKEN).touch()
+
+        loop = it.deploy(*it.servers, options="--settle 2s --back-within 20s")
+
+        said = loop.communicate(timeout=ROLLOUT_SECONDS)[0]
+        assert loop.returncode == 1
+        assert re.search("h3 is not back: .* services are back: web$", said.strip()), said
+        assert it.lines(STARTS) == {"h2": 2, "h3": 2, "h4": 1}
+        last = it.servers["h4"]
+        last.check("systemctl", "start", "--no-block", "patch.service")
+        journal = partial(last.check, "journalctl", "--unit=patch.service")
+        until(lambda: "waiting: h3 has a turn (deploy, job" in journal(), "the patch job to wait")
+        assert not last.path(PATCHED).exists()
+
+
+def test_the_play_reboots_one_host_at_a_time(tmp_path):
+    if not (ansible := shutil.which("ansible-playbook")):
+        pytest.skip("missing: ansible-playbook (package ansible-core)")
+    (tmp_path / "play.yml").write_text(PLAY.replace("--wait-turn", f"--wait-turn {FLOORS}"))
+    variables = {
+        "ansible_user": "root",  # so `become` needs no sudo
+        "ansible_ssh_executable": tmp_path / "ssh",
+        "ansible_pipelining": "true",
+        "ansible_python_interpreter": "/usr/bin/python3",
+    }
+    options = [f"--extra-vars={name}={it}" for name, it in variables.items()]
+    with site(tmp_path) as it:
+        for host in it.servers.values():  # as the package systemd-sysv does
+            host.check("ln", "-sf", "/bin/systemctl", "/usr/sbin/shutdown")
+        inventory = f"--inventory={','.join(it.servers)},"
+
+        play = it.start(ansible, inventory, *options, tmp_path / "play.yml")
+        it.finish(lambda: play.poll() is not None)
+
+        assert (play.returncode, it.boots) == (0, sorted(it.servers)), play.stdout.read()
+        assert it.lines(PATCHED) == dict.fromkeys(it.servers, 1)
+
+
+LOGIND = "org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager"
+LONG_DELAYS = {"/etc/systemd/logind.conf.d/delay.conf": "[Login]\nInhibitDelayMaxSec=1h\n"}
+
+
+@pytest.mark.parametrize("is_inhibited", [False, True])
+def test_a_shutdown_that_only_logind_knows_keeps_the_maintenance(is_inhibited):
+    with installed(tree=LONG_DELAYS) as host:
+        host.check("systemctl", "start", "discoagent", "systemd-logind")
+        at = round((time.time() + 1_200) * 1e6)
+        command = f"busctl call {LOGIND} ScheduleShutdown st reboot {at}"
+        if is_inhibited:
+            inhibit = ("systemd-inhibit", "--what=shutdown", "--mode=delay", "sleep", "1h")
+            host.check("systemd-run", *inhibit)
+            until(lambda: "sleep" in host.check("systemd-inhibit", "--list"), "the inhibitor")
+            command = "systemctl reboot"
+
+        done = host.run(*BY_NAME, "discoctl", "turn", "--drain=0s", "--", *command.split())
+
+        assert "about to shut down" in done.stderr
+        assert host.told("status")["maint"] is not None
