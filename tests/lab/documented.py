@@ -15,6 +15,7 @@ from packaging.requirements import Requirement
 
 from tests.house.project import ROOT
 from tests.lab.installed import PYTHON, Installed, binds, python
+from tests.manual.documents import MANUAL
 
 WHEELS, CLONES = "/opt/wheels", "/opt/clones"
 LIBRARIES = ("click", "msgpack", "pyzmq", "aiohttp", "dnspython", "h2", "jinja2", "hatchling")
@@ -51,6 +52,9 @@ def blocks(page, heading):
 def block(page, heading, number=0):
     """Return one of these blocks."""
     return blocks(page, heading)[number]
+
+
+INSTALL_WITH_PIP = block(MANUAL / "operating.md", "Install with pip")
 
 
 @contextlib.contextmanager

@@ -16,7 +16,7 @@ from tests.house.project import ROOT
 from tests.lab.booted import Booted
 from tests.lab.installed import BIN, PYTHON, binds, python
 from tests.lab.waiting import until
-from tests.manual.documents import MANUAL, README
+from tests.manual.documents import MANUAL
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 WHEELS, LIBRARIES = "/opt/wheels", "/opt/libraries"
@@ -190,15 +190,13 @@ docker() { test -e /run/discoagent/agent.sock; }
 
 @pytest.mark.release_only
 def test_a_host_is_set_up_by_the_documented_commands(tmp_path: Path) -> None:
-    """Those of the manual for pip, in order: each succeeds. The README has some of them."""
+    """Those of the manual for pip, in order: each succeeds."""
     operating, containers = (
         (MANUAL / f"{it}.md").read_text() for it in ("operating", "containers")
     )
     by_itself = containers.split("\n## Let a container register itself\n")[1].split("\n## ")[0]
     with_pip = operating.split("\n## Install with pip\n")[1].split("\n## Joining without")[0]
     script = commands(with_pip + by_itself)
-    in_readme = commands(README.read_text().split("**On other systems**")[1])
-    assert set() < set(in_readme) <= set(script)
     with prepared(tmp_path, f"{Path(str(msgpack.__file__)).parents[1]}:{LIBRARIES}") as host:
         host.check(f"{BIN}/pip", "install", "-qI", *FROM_WHEELS, "discoagent")
         host.check("bash", "-c", "\n".join([STAND_INS, *script]))

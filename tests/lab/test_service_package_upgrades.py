@@ -8,7 +8,15 @@ import pytest
 from discoagent import __version__
 from tests.agent.restarting import told
 from tests.lab import consumers, netlab
-from tests.lab.documented import CLONES, STRICT_UMASK, Documented, bare_host, block, blocks
+from tests.lab.documented import (
+    CLONES,
+    INSTALL_WITH_PIP,
+    STRICT_UMASK,
+    Documented,
+    bare_host,
+    block,
+    blocks,
+)
 from tests.lab.packages import (
     AS_A_SERVER,
     INSTALL,
@@ -55,6 +63,19 @@ def test_with_apt_and_needrestart(packages, tmp_path):
             site.changes_to(NEWER, UPGRADE, f"{CLONES}/newer")
             site.changes_to(PREVIOUS.version, rollback, f"{CLONES}/previous")
             site.restart_application()
+
+
+@pytest.mark.release_only
+def test_a_job_upgrades_the_package_and_ends_as_usual(packages):
+    with netlab.NetLab(2) as lab, packaged_host(packages, lab) as host:
+        host.do(f"{INSTALL}\n{SET_UP}", f"{CLONES}/first")
+        host.do("discoctl register web --static --port 7800 --check tcp; discoctl wait web")
+
+        said = host.do(f"discoctl turn --keep web=0 --settle 1s -- {UPGRADE}", f"{CLONES}/newer")
+
+        assert said.endswith(" is back\n")
+        assert NEWER in host.do("discoctl members")
+        assert (host.turns(), "passing" in host.do("discoctl list web")) == (set(), True)
 
 
 def test_needrestart_restarts_the_agent_after_a_fix_of_the_c_library(packages):
@@ -111,10 +132,10 @@ def test_a_purge_beside_another_installation_keeps_its_key_and_state(packages):
 @contextlib.contextmanager
 def previous_release_by_pip(lab, directory):
     """Boot a host on which pip has installed the previous release."""
-    source = checkout(PREVIOUS, directory)
+    checkout(PREVIOUS, directory)
     with bare_host(directory, lab.command(1, [])) as host:
         host.do(AS_A_SERVER)
-        host.do(block(source / "README.md", "On your hosts", 2), f"{CLONES}/{PREVIOUS}")
+        host.do(INSTALL_WITH_PIP, f"{CLONES}/{PREVIOUS}")
         host.do("/opt/discoagent/bin/pip install -q h2")  # the extra `xds`
         yield host
 

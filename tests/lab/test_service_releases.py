@@ -10,7 +10,7 @@ import pytest
 from discoagent import __version__
 from tests.agent.restarting import Witness
 from tests.lab import consumers, netlab
-from tests.lab.documented import CLONES, bare_host, block, blocks
+from tests.lab.documented import CLONES, INSTALL_WITH_PIP, bare_host, blocks
 from tests.lab.fleet import SOCKET
 from tests.lab.installed import installed
 from tests.lab.packages import AS_A_SERVER, INSTALL, SET_UP, built, packaged_host
@@ -18,7 +18,7 @@ from tests.lab.registering import CONFIG, LOSSES, RESTART, invocations, shell
 from tests.lab.test_service_upgrade import UPGRADE
 from tests.lab.upgrading import KEY, UNITS, Peer
 from tests.lab.waiting import until
-from tests.manual.documents import MANUAL, README
+from tests.manual.documents import MANUAL
 from tests.package.building import build
 from tests.releases.known import PREVIOUS, checkout
 
@@ -57,7 +57,7 @@ def with_pip(lab, tmp_path, _):
     checkout(PREVIOUS, tmp_path)
     with bare_host(tmp_path, lab.command(1, [])) as host:
         host.do(AS_A_SERVER)
-        host.do(block(README, "On your hosts", 2), f"{CLONES}/{PREVIOUS}")
+        host.do(INSTALL_WITH_PIP, f"{CLONES}/{PREVIOUS}")
         host.do("/opt/discoagent/bin/pip install -q h2")  # the extra `xds`
         yield host, f"cd {CLONES}/today\n{UPGRADE}", f"cd {CLONES}/{PREVIOUS}\n{UPGRADE}"
 

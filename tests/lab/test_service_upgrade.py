@@ -5,7 +5,7 @@ import json
 import pytest
 
 from discoagent import __version__
-from tests.lab.documented import CLONES, STRICT_UMASK, bare_host, block
+from tests.lab.documented import CLONES, INSTALL_WITH_PIP, STRICT_UMASK, bare_host, block
 from tests.lab.local_users import KEYS, USERS, readable_secrets
 from tests.manual.documents import MANUAL
 from tests.releases.known import PREVIOUS, checkout
@@ -42,10 +42,10 @@ def restarts_as(host):
 
 def test_an_upgrade_closes_the_keys_and_a_rollback_starts(tmp_path):
     """The host has one door of three. The second upgrade meets a drop-in with another user."""
-    readme = checkout(PREVIOUS, tmp_path) / "README.md"
+    checkout(PREVIOUS, tmp_path)
     former, today = f"{CLONES}/{PREVIOUS}", f"{CLONES}/today"
     with bare_host(tmp_path) as host:
-        host.do(block(readme, "On your hosts", 2), former)
+        host.do(INSTALL_WITH_PIP, former)
         host.do(MORE)
         host.do(OPEN_KEYS)
         assert readable_secrets(host) == {(user, key) for user in USERS for key in KEYS}

@@ -11,11 +11,10 @@ from typing import NamedTuple
 import pytest
 
 from tests.lab import booted, netlab
-from tests.lab.documented import CLONES, STRICT_UMASK, bare_host, block
+from tests.lab.documented import CLONES, INSTALL_WITH_PIP, STRICT_UMASK, bare_host
 from tests.lab.local_users import KEYS, readable_secrets
 from tests.lab.waiting import until
 from tests.lab.xds import XDS, add_xds
-from tests.manual.documents import README
 from tests.soak import in_soak
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
@@ -134,7 +133,7 @@ def host(tmp_path_factory):
     if lacking := netlab.missing() + booted.missing():
         pytest.skip(f"missing: {', '.join(lacking)}")
     with bare_host(tmp_path_factory.mktemp("t")) as host:
-        host.do(STRICT_UMASK + block(README, "On your hosts", 2), f"{CLONES}/today")
+        host.do(STRICT_UMASK + INSTALL_WITH_PIP, f"{CLONES}/today")
         host.do(MORE, ETC)
         yield host
 
