@@ -1,4 +1,4 @@
-"""The datacenters in the metrics and on the dashboard, when the last gateway leaves."""
+"""The datacenters in the metrics and on the dashboard, when the last gateway is retired."""
 
 import subprocess
 import sys
@@ -36,18 +36,19 @@ def discoctl(sites, *words):
     return subprocess.check_output(argv, text=True, timeout=DEADLINE)
 
 
-def leave(sites, door):
+def retire(sites, door):
     with sites["east"]["g1"].raw() as asker:
         asker.ask("leave")
-    wait_until(lambda: door.ask("/v1/status").json["gateways"] == [])
     wait_until(lambda: b'node="g1"' not in door.ask("/metrics/cluster").body)
+    discoctl(sites, "forget", "g1")
+    wait_until(lambda: door.ask("/v1/status").json["gateways"] == [])
 
 
 @pytest.mark.release_only
 def test_the_other_datacenters_stay(site):
     sites, door = site
 
-    leave(sites, door)
+    retire(sites, door)
 
     with HttpDoor(sites["east"]["a"].socket) as restarted:
         for text in (*scraped(door), *scraped(restarted), discoctl(sites, "metrics")):
@@ -59,7 +60,7 @@ def test_the_other_datacenters_stay(site):
 @pytest.mark.doors
 def test_the_live_dashboard_has_them_too(site, browser):
     sites, door = site
-    leave(sites, door)
+    retire(sites, door)
 
     with opened(browser, f"http://127.0.0.1:{door.port}/ui") as page:
         expect(page.locator("#headline")).to_contain_text("west is")
@@ -71,7 +72,7 @@ def test_none_stays_if_the_gateway_was_disconnected_first(site):
     wait_until(lambda: not any(WEST in it for it in scraped(door)))
     assert 'discoagent_datacenter_gateways{datacenter="east"} 1' in scraped(door)[1]
 
-    leave(sites, door)
+    retire(sites, door)
 
     for text in (*scraped(door), discoctl(sites, "metrics")):
         assert "discoagent_ready" in text or "discoagent_node_up" in text
