@@ -149,3 +149,16 @@ def test_a_query_that_outlasts_the_store_does_not_blame_the_disk(
 
     assert list(store.logged(1, 0)) == []
     assert caplog.text == ""
+
+
+def test_a_listing_follows_appended_and_replaced_events(tmp_path: Path) -> None:
+    store = begun(tmp_path)
+    for number in range(1, 251):
+        append(store, number, number, number)
+        assert numbers(store) == (1, number)
+    assert [it.first for it in store.stored_logs()[1].chunks] == [1, 101, 201]
+
+    append(store, 5, 5, 9_000)
+
+    assert store.stored_logs()[1].chunks[0].latest == 9_000
+    store.close()
