@@ -10,16 +10,15 @@ from discoagent.doors.http.consul import blocking, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
 from discoagent.doors.http.consul.lists import (
     Listing,
-    by_key,
     encoded,
     labels_filter,
     named,
     row_filter,
     service_of,
 )
+from discoagent.doors.http.consul.node_lists import LastList, Texts, by_id, service_texts
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.service_list import ServiceList
-from discoagent.doors.http.consul.shared_ids import meant_last
 from discoagent.doors.http.consul.source import Source
 from discoagent.model.instance import Instance, Json
 
@@ -34,6 +33,7 @@ class Catalog:
         self._source = source
         self._nodes = nodes
         self._instances = Listing(source, nodes, lambda it: [self._row(it)], shapes.CATALOG)
+        self._last = LastList[Texts]()  # of a node's services
         self._all: ServiceList | None = None
         self._selections: OrderedDict[tuple[str, ...], ServiceList] = OrderedDict()
         self._queries = Counter[tuple[str, ...]]()  # that are open, by their selection
@@ -111,9 +111,10 @@ class Catalog:
             )
         node = dump(self._nodes.by_name[name])
         found = self._source.of_node(name)
-        found = found if as_list else await meant_last(None, found)
-        rows = (service_of(self._source, it) for it in found)
-        services = array(await encoded(rows, fits)) if as_list else await by_key("ID", rows, fits)
+        if as_list:
+            services = array(await encoded((service_of(self._source, it) for it in found), fits))
+        else:
+            services = await by_id(None, await service_texts(self._last, self._source, found), fits)
         return Answer(index, b'{"Node":%b,"Services":%b}\n' % (node, services))
 
     def _row(self, instance: Instance) -> Json:

@@ -57,14 +57,6 @@ async def encoded(rows: Iterable[Json], fits: filters.Test | None) -> list[bytes
     return [dump(it) async for it in in_slices(rows) if fits is None or fits(it)]
 
 
-async def by_key(key: str, rows: Iterable[Json], fits: filters.Test | None) -> bytes:
-    """Return the rows that fit as a JSON object. Of several with one `key`, the last counts."""
-    last = {it[key]: it async for it in in_slices(rows)}
-    found = in_slices(last.items())
-    pairs = [b"%b:%b" % (dump(name), dump(it)) async for name, it in found if not fits or fits(it)]
-    return b"{%b}" % b",".join(pairs)
-
-
 def _lines(rows: Iterable[Json]) -> bytes:
     return b",\n".join(map(dump, rows))
 

@@ -4,15 +4,13 @@ It means the asker's own instance, else that of root or of a service file, and o
 user's. The same holds for the ids of checks, where those of the node come after the asker's own.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from enum import IntEnum
 from functools import partial
-from operator import itemgetter
 
 from discoagent.doors.http.registrations import ROOT, is_registered_by, owner_of
 from discoagent.model.instance import Instance, is_of_a_file, row_of
-from discoagent.model.rows import OWNER
-from discoagent.system.slices import in_slices
+from discoagent.model.rows import OWNER, Row
 
 
 class Claim(IntEnum):
@@ -20,9 +18,13 @@ class Claim(IntEnum):
 
     OWN_BY_DOOR = 0
     OWN = 1
-    ROOT = 2
-    FILE = 3  # after root, because the user of a file's instance can change its ids
-    OTHER = 4
+    NODE = 2  # only for the id of a check
+    ROOT = 3
+    FILE = 4  # after root, because the user of a file's instance can change its ids
+    OTHER = 5
+
+
+_OF_NODE = Claim.NODE, "", "", ""
 
 
 def claim(asker: str | None, instance: Instance) -> Claim:
@@ -40,10 +42,10 @@ def meant(asker: str | None, instances: Sequence[Instance]) -> Instance | None:
     return min(instances, key=partial(_rank, asker), default=None)
 
 
-async def meant_last(asker: str | None, instances: Iterable[Instance]) -> list[Instance]:
-    """Sort instances so that, of those with one id, the one that a user means is the last."""
-    ranked = [(_rank(asker, it), it) async for it in in_slices(instances)]
-    return [it for _, it in sorted(ranked, key=itemgetter(0), reverse=True)]
+def precedes(asker: str | None, one: Row | None, other: Row | None) -> bool:
+    """Return whether a user means the first of two instances with one id; None is the node."""
+    ranks = [_OF_NODE if it is None else _rank(asker, Instance.from_row(it)) for it in (one, other)]
+    return ranks[0] < ranks[1]
 
 
 def _rank(asker: str | None, instance: Instance) -> tuple[Claim, str, str, str]:

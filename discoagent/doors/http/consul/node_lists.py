@@ -1,0 +1,82 @@
+"""The services or the checks of one node, as a JSON object by their ids.
+
+A node may have more instances than the follower's cache holds. So each route keeps the texts of its
+last answer by row, and no unpacked instance: thousands of those would cause long collections.
+"""
+
+import asyncio
+import json
+from collections.abc import Callable, Hashable, Iterable
+
+from discoagent.consul import filters
+from discoagent.doors.http.answers import dump
+from discoagent.doors.http.consul.lists import service_of
+from discoagent.doors.http.consul.shared_ids import precedes
+from discoagent.doors.http.consul.source import Source
+from discoagent.doors.http.whole_lists import LISTS_SECONDS
+from discoagent.model.instance import Instance, Json, row_of
+from discoagent.model.rows import Row
+from discoagent.system.slices import in_slices
+
+type Texts = tuple[tuple[bytes, bytes], ...]  # the JSON of an id, and that of its value
+
+
+def texts_of(key: str, values: Iterable[Json]) -> Texts:
+    """Encode values that have their id under this key."""
+    return tuple((dump(it[key]), dump(it)) for it in values)
+
+
+class LastList[T]:
+    """What was made of each instance of the last list, for as long as lists are asked for."""
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[Row, Hashable], T] = {}
+        self._expiry: asyncio.TimerHandle | None = None
+
+    async def of(
+        self,
+        instances: Iterable[Instance],
+        make: Callable[[Instance], T],
+        version: Callable[[Instance], Hashable] = lambda _: None,
+    ) -> list[tuple[Row, T]]:
+        """Return each row with its value. `version` has all that `make` reads beside the row."""
+        known, made = self._known, {}
+        async for it in in_slices(instances):
+            key = tuple(row_of(it)), version(it)  # that of another datacenter is a list
+            made[key] = known[key] if key in known else make(it)
+        self._known = made
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._expiry = asyncio.get_running_loop().call_later(LISTS_SECONDS, self._expire)
+        return [(row, value) for (row, _), value in made.items()]
+
+    def _expire(self) -> None:
+        self._known = {}
+
+
+async def service_texts(
+    last: LastList[Texts],
+    source: Source,
+    instances: Iterable[Instance],
+    shown: Callable[[Instance], Instance] = lambda it: it,
+) -> list[tuple[Row, Texts]]:
+    """Return the instances as services of Consul."""
+    return await last.of(
+        instances,
+        lambda it: texts_of("ID", [service_of(source, shown(it))]),
+        lambda it: source.service_index(it.service),
+    )
+
+
+async def by_id(
+    asker: str | None, found: Iterable[tuple[Row | None, Texts]], fits: filters.Test | None
+) -> bytes:
+    """Return the values that fit. The row None stands for the node; a shared id has one value."""
+    meant: dict[bytes, tuple[Row | None, bytes]] = {}
+    async for row, texts in in_slices(found):
+        for key, text in texts:
+            if key not in meant or not precedes(asker, meant[key][0], row):
+                meant[key] = row, text
+    pairs = in_slices(meant.items())
+    kept = [key + b":" + it async for key, (_, it) in pairs if not fits or fits(json.loads(it))]
+    return b"{%b}" % b",".join(kept)
