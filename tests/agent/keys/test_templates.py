@@ -103,6 +103,21 @@ def test_a_forced_key_stays_although_no_peer_has_it(hosts, has_ring, restarts):
         assert key_in_use(a) == NEW.fingerprint
 
 
+def test_a_key_stays_until_each_peer_has_seen_the_way_back_from_it(hosts, monkeypatch):
+    """`a` has not learned that `b` took the new key, and `b` misses the way back."""
+    a, b = members = cluster(hosts, "ab", OLD)
+    change_keys(hosts, a, "install", NEW)
+    with monkeypatch.context() as patch:
+        for agent, key in ((b, NEW), (a, OLD)):
+            patch.setattr(hosts.network.listening[agent.endpoint], "_deliver", lambda *_: None)
+            change_keys(hosts, a, "use", key)
+
+        assert a.ask("change-keys", action="remove", key=NEW.fingerprint)["lagging"] == ["b"]
+
+    change_keys(hosts, a, "remove", NEW)
+    hosts.wait_until(lambda: have_joined(members, OLD))
+
+
 def test_one_host_without_the_new_key_does_not_move_the_others_back(hosts):
     *members, _ = cluster(hosts, "abs", OLD)
     for keys in ((OLD, NEW), (NEW, OLD)):
