@@ -11,19 +11,19 @@ from collections.abc import Callable, Hashable, Iterable
 from discoagent.consul import filters
 from discoagent.doors.http.answers import dump
 from discoagent.doors.http.consul.lists import service_of
-from discoagent.doors.http.consul.shared_ids import precedes
+from discoagent.doors.http.consul.shared_ids import Claims, claims_of, rank
 from discoagent.doors.http.consul.source import Source
 from discoagent.doors.http.whole_lists import LISTS_SECONDS
 from discoagent.model.instance import Instance, Json, row_of
 from discoagent.model.rows import Row
 from discoagent.system.slices import in_slices
 
-type Texts = tuple[tuple[bytes, bytes], ...]  # the JSON of an id, and that of its value
+type Texts = tuple[Claims, tuple[tuple[bytes, bytes], ...]]  # the JSON of ids, and of their values
 
 
-def texts_of(key: str, values: Iterable[Json]) -> Texts:
+def texts_of(claims: Claims, key: str, values: Iterable[Json]) -> Texts:
     """Encode values that have their id under this key."""
-    return tuple((dump(it[key]), dump(it)) for it in values)
+    return claims, tuple((dump(it[key]), dump(it)) for it in values)
 
 
 class LastList[T]:
@@ -59,24 +59,23 @@ async def service_texts(
     source: Source,
     instances: Iterable[Instance],
     shown: Callable[[Instance], Instance] = lambda it: it,
-) -> list[tuple[Row, Texts]]:
+) -> list[Texts]:
     """Return the instances as services of Consul."""
-    return await last.of(
+    found = await last.of(
         instances,
-        lambda it: texts_of("ID", [service_of(source, shown(it))]),
+        lambda it: texts_of(claims_of(it), "ID", [service_of(source, shown(it))]),
         lambda it: source.service_index(it.service),
     )
+    return [texts for _, texts in found]
 
 
-async def by_id(
-    asker: str | None, found: Iterable[tuple[Row | None, Texts]], fits: filters.Test | None
-) -> bytes:
-    """Return the values that fit. The row None stands for the node; a shared id has one value."""
-    meant: dict[bytes, tuple[Row | None, bytes]] = {}
-    async for row, texts in in_slices(found):
+async def by_id(asker: str | None, found: Iterable[Texts], fits: filters.Test | None) -> bytes:
+    """Return the values that fit. An id that several share has the one that the asker means."""
+    meant: dict[bytes, tuple[Claims, bytes]] = {}
+    async for claims, texts in in_slices(found):
         for key, text in texts:
-            if key not in meant or not precedes(asker, meant[key][0], row):
-                meant[key] = row, text
+            if key not in meant or rank(asker, claims) <= rank(asker, meant[key][0]):
+                meant[key] = claims, text
     pairs = in_slices(meant.items())
     kept = [key + b":" + it async for key, (_, it) in pairs if not fits or fits(json.loads(it))]
     return b"{%b}" % b",".join(kept)

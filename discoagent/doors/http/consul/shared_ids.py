@@ -6,11 +6,10 @@ user's. The same holds for the ids of checks, where those of the node come after
 
 from collections.abc import Sequence
 from enum import IntEnum
-from functools import partial
 
 from discoagent.doors.http.registrations import ROOT, is_registered_by, owner_of
 from discoagent.model.instance import Instance, is_of_a_file, row_of
-from discoagent.model.rows import OWNER, Row
+from discoagent.model.rows import OWNER
 
 
 class Claim(IntEnum):
@@ -24,30 +23,32 @@ class Claim(IntEnum):
     OTHER = 5
 
 
-_OF_NODE = Claim.NODE, "", "", ""
+type Claims = tuple[str, Claim, Claim, tuple[str, ...]]
+"""The owner, the claim for that user, the claim for others, and the order among equal claims."""
+
+OF_NODE: Claims = "", Claim.NODE, Claim.NODE, ()
+
+
+def claims_of(instance: Instance) -> Claims:
+    """Return the claims of an instance. Among equal ones, the oldest instance keeps the id."""
+    owner = owner_of(instance)
+    own = Claim.OWN_BY_DOOR if is_registered_by(instance, owner) else Claim.OWN
+    foreign = Claim.FILE if is_of_a_file(row_of(instance)[OWNER]) else Claim.OTHER
+    order = instance.registered_at, instance.service, instance.id
+    return owner, own, Claim.ROOT if owner == ROOT else foreign, order
+
+
+def rank(asker: str | None, claims: Claims) -> tuple[Claim, tuple[str, ...]]:
+    """Return the claim for the user who asks (None: an unknown one), and the order."""
+    owner, own, foreign, order = claims
+    return own if owner == asker else foreign, order
 
 
 def claim(asker: str | None, instance: Instance) -> Claim:
-    """Return the claim of an instance for the user who asks; None: an unknown one."""
-    owner = owner_of(instance)
-    if owner == asker:
-        return Claim.OWN_BY_DOOR if is_registered_by(instance, owner) else Claim.OWN
-    if owner == ROOT:
-        return Claim.ROOT
-    return Claim.FILE if is_of_a_file(row_of(instance)[OWNER]) else Claim.OTHER
+    """Return the claim of an instance for the user who asks."""
+    return rank(asker, claims_of(instance))[0]
 
 
 def meant(asker: str | None, instances: Sequence[Instance]) -> Instance | None:
     """Return the instance that a user means among those with one id."""
-    return min(instances, key=partial(_rank, asker), default=None)
-
-
-def precedes(asker: str | None, one: Row | None, other: Row | None) -> bool:
-    """Return whether a user means the first of two instances with one id; None is the node."""
-    ranks = [_OF_NODE if it is None else _rank(asker, Instance.from_row(it)) for it in (one, other)]
-    return ranks[0] < ranks[1]
-
-
-def _rank(asker: str | None, instance: Instance) -> tuple[Claim, str, str, str]:
-    """Among equal claims the oldest instance keeps the id."""
-    return claim(asker, instance), instance.registered_at, instance.service, instance.id
+    return min(instances, key=lambda it: rank(asker, claims_of(it)), default=None)
