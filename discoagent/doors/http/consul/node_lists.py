@@ -40,7 +40,7 @@ class LastList[T]:
         version: Callable[[Instance], Hashable] = lambda _: None,
     ) -> list[tuple[Row, T]]:
         """Return each row with its value. `version` has all that `make` reads beside the row."""
-        known, made = self._known, {}
+        known, made = self._known, dict[tuple[Row, Hashable], T]()
         async for it in in_slices(instances):
             key = tuple(row_of(it)), version(it)  # that of another datacenter is a list
             made[key] = known[key] if key in known else make(it)
