@@ -17,8 +17,10 @@ from discoagent.cli.child import (
     Child,
     NotStartedError,
     Signals,
+    adopt_orphans,
     check_executable,
     not_ignored,
+    reap_orphans,
 )
 from discoagent.cli.command import PARTIAL, GlobalOptions, usual_timeout
 from discoagent.cli.output import info
@@ -26,9 +28,11 @@ from discoagent.cli.turn_wait import JOB_VARIABLE, NodeStatus, StoppedError, Tur
 from discoagent.cli.views import plain, span
 from discoagent.client._sync.client import Disco
 from discoagent.errors import DiscoError
-from discoagent.system.systemd import seconds_to_shutdown
+from discoagent.system import proc
+from discoagent.system.systemd import host_stops, seconds_to_shutdown, stopping_units
 
 POLL_SECONDS = 0.5
+SIGNALLED = 128  # an exit code above it stands for a signal
 RENEWALS = 3  # within the time for which one holds
 
 
@@ -72,13 +76,29 @@ class Job:
                 disco = stack.enter_context(Disco(self._options.socket, timeout=usual_timeout()))
                 with self._renewing(disco):
                     self._pause(signals, drain)
-                    child = Child(command, signals, variables={JOB_VARIABLE: self._reason})
-                    code = child.supervise(signals, lambda: None).code
+                    code = self._work(command, signals)
             if self._leaves_end_to_boot(disco):
                 return code
             return self._finish(disco, signals, code)
 
     # -- during the command
+
+    def _work(self, command: Sequence[str], signals: Signals) -> int:
+        """Run the command, and wait for the work that outlasts it; return its exit code."""
+        adopt_orphans()
+        child = Child(command, signals, variables={JOB_VARIABLE: self._reason})
+        code = child.supervise(signals, lambda: reap_orphans(child)).code
+        deadline = time.monotonic() + self._return_seconds
+        with contextlib.suppress(StoppedError):
+            while time.monotonic() < deadline:
+                reap_orphans(child)
+                # The processes of a command that no signal has ended are daemons.
+                left = [*(_children() if code > SIGNALLED else ()), *stopping_units()]
+                if not left or host_stops():
+                    break
+                self._say(f"waiting for what the command has begun: {', '.join(sorted({*left}))}")
+                self._pause(signals, POLL_SECONDS)
+        return code
 
     @contextlib.contextmanager
     def _renewing(self, disco: Disco) -> Iterator[None]:
@@ -172,6 +192,12 @@ class Job:
         if text != self._said:
             self._said = text
             info(plain(text), quiet=self._options.quiet)
+
+
+def _children() -> list[str]:
+    """Return the names of the running children of this process."""
+    stats = map(proc.stat_of, proc.children(os.getpid(), os.getpid()))
+    return [it.name.decode(errors="replace") for it in stats if it and not it.has_ended]
 
 
 def _why_not_back(disco: Disco) -> str:

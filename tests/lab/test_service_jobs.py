@@ -4,6 +4,7 @@ nginx on host 1 passes steady POSTs to three servers, and repeats none. Their in
 and have a check that is too slow to notice a restart.
 """
 
+import json
 import re
 import shlex
 import shutil
@@ -233,6 +234,18 @@ def test_the_play_reboots_one_host_at_a_time(tmp_path):
 
         assert (play.returncode, it.boots) == (0, sorted(it.servers)), play.stdout.read()
         assert it.lines(PATCHED) == dict.fromkeys(it.servers, 1)
+
+
+def test_the_maintenance_lasts_until_systemd_has_stopped_a_unit():
+    stop = "sleep 3; discoctl status -o json >/srv/at"
+    unit = f"[Service]\nExecStart=sleep 1h\nExecStop=sh -c '{stop}'\n"
+    with installed(tree={"/etc/systemd/system/web.service": unit}) as host:
+        host.check("systemctl", "start", "discoagent", "web")
+
+        job = "discoctl turn --drain=0s --settle=0s -- systemctl restart --no-block web"
+        host.check(*BY_NAME, *job.split())
+
+        assert json.loads(host.path("/srv/at").read_text())["maint"] is not None
 
 
 LOGIND = "org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager"

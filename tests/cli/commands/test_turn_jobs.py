@@ -1,10 +1,11 @@
 """`discoctl turn -- CMD`, with real agents and processes. logind and systemd are scripts."""
 
+import os
 import signal
 import socket
 import subprocess
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 
 import pytest
@@ -42,8 +43,9 @@ class Host:
         return self._stack.enter_context(start_agent(self.directory, node, **options))
 
     def answer(self, program, text):
-        (self._bin / program).write_text(f"#!/bin/sh\necho '{text}'\n")
-        (self._bin / program).chmod(0o755)
+        (new := self._bin / "new").write_text(f"#!/bin/sh\necho '{text}'\n")
+        new.chmod(0o755)
+        new.rename(self._bin / program)
 
     def register(self, name="web", port=80, **arguments):
         place = {"address": "192.0.2.1", "port": port}  # on another host, so no port is tried
@@ -300,6 +302,45 @@ def test_a_signal_during_the_command_is_passed_on(host):
     job.signal(signal.SIGTERM)
 
     assert (job.code(), host.maint) == (128 + signal.SIGTERM, None)
+
+
+@pytest.mark.parametrize("end", ["its end", "a second signal"])
+def test_the_maintenance_lasts_while_a_process_of_an_interrupted_command_runs(host, end):
+    job = host.job()
+    tell(job, 'sleep 1000 >/dev/null 2>&1 & echo "left $!"')
+    pid = int(job.line(r"^left (\d+)")[1])
+    try:
+        job.signal(signal.SIGTERM)
+
+        job.line("waiting for what the command has begun: sleep")
+        assert host.maint is not None
+        os.kill(pid if end == "its end" else job.process.pid, signal.SIGTERM)
+        assert (job.code(), host.maint) == (128 + signal.SIGTERM, None)
+    finally:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+def test_a_daemon_of_a_command_that_succeeds_holds_nothing_up(host):
+    job = host.job()
+    tell(job, 'sleep 1000 >/dev/null 2>&1 & echo "left $!"')
+    pid = int(job.line(r"^left (\d+)")[1])
+    try:
+        assert finish(job) == 0
+    finally:
+        os.kill(pid, signal.SIGKILL)
+
+
+def test_the_maintenance_lasts_while_systemd_restarts_a_unit(host):
+    job = host.job()
+    host.answer("systemctl", "7 patch.service start running\n9 web.service restart running")
+
+    tell(job, "exit")
+
+    job.line("waiting for what the command has begun: web.service$")
+    assert host.maint is not None
+    host.answer("systemctl", "7 patch.service start running")
+    assert job.code() == 0
 
 
 def test_a_killed_job_ends_its_command_and_its_maintenance_runs_out(host):
