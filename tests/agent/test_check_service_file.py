@@ -1,5 +1,7 @@
 """`discoagent --check-config FILE`, as the `validate` of a configuration management runs it."""
 
+from pathlib import Path
+
 import pytest
 from click.testing import CliRunner
 
@@ -31,43 +33,59 @@ INVALID = [
 
 
 @pytest.fixture(params=[True, False], ids=["suffix", "no-suffix"])
-def saved(request, tmp_path):
-    def save(suffix, text):
+def checked(request, tmp_path):
+    def check(suffix, text):
         path = tmp_path / f"source{suffix * request.param}"
         path.write_bytes(text.encode())
         path.chmod(0o666)  # only the installed file needs protection
-        return path
+        return path, check_service_file(path, None if request.param else Path(f"web{suffix}"))
 
-    return save
+    return check
 
 
 @pytest.mark.parametrize(("suffix", "text"), VALID)
-def test_a_valid_file(saved, suffix, text):
-    verdict = check_service_file(saved(suffix, text))
+def test_a_valid_file(checked, suffix, text):
+    _, verdict = checked(suffix, text)
 
     assert (verdict.errors, verdict.warnings) == ({}, [])
 
 
 @pytest.mark.parametrize(("suffix", "text", "cause"), INVALID)
-def test_an_error_names_the_file_and_the_cause(saved, suffix, text, cause):
-    path = saved(suffix, text)
-    verdict = check_service_file(path)
+def test_an_error_names_the_file_and_the_cause(checked, suffix, text, cause):
+    path, verdict = checked(suffix, text)
 
     (error,) = verdict.errors
     assert (verdict.code, error.startswith(f"{path}:")) == (2, True)
     assert cause in error
 
 
-def test_the_service_of_a_check_may_be_in_another_file(saved):
+@pytest.mark.parametrize(
+    ("suffix", "text"),
+    [
+        (".toml", 'service {\n  name = "web"\n  port = 80\n}\n'),
+        (".toml", '{"service": {"name": "web", "port": 80}}'),
+        (".toml", 'service = { name = "web", port = 8080 }\n'),
+        (".json", TOML),
+        (".hcl", TOML),
+        (".conf", TOML),
+    ],
+)
+def test_the_installed_name_decides_the_format(checked, suffix, text):
+    _, verdict = checked(suffix, text)
+
+    assert verdict.code == 2
+
+
+def test_the_service_of_a_check_may_be_in_another_file(checked):
     text = '{"check": {"name": "c", "ttl": "1m", "service_id": "web"}}'
-    verdict = check_service_file(saved(".json", text))
+    _, verdict = checked(".json", text)
 
     assert (verdict.code, len(verdict.warnings)) == (0, 1)
 
 
 @pytest.mark.parametrize("name", ["missing", ""])
 def test_what_is_no_file(tmp_path, name):
-    assert check_service_file(tmp_path / name).code == 2
+    assert check_service_file(tmp_path / name, Path("web.toml")).code == 2
 
 
 def test_the_command_line(tmp_path):
@@ -77,7 +95,9 @@ def test_the_command_line(tmp_path):
     def code(*words):
         return CliRunner().invoke(main, [*words, str(path)]).exit_code
 
-    assert code("--check-config") == 0
-    assert code() == code("--check-config", "--config", str(path)) == 2
+    check = ("--check-config", "--as", "/etc/discoagent/services.d/web.toml")
+    assert code(*check) == 0
+    assert code() == code("--check-config") == code(*check, "--config", str(path)) == 2
+    assert "--as needs" in CliRunner().invoke(main, check).output
     path.write_text(TOML.replace("port", "prot"))
-    assert code("--check-config") == 2
+    assert code(*check) == 2
