@@ -19,6 +19,8 @@ LISTING_SECONDS = 60.0
 LISTING_BYTES_MAX = 4 * 1024 * 1024
 NAMES_SHOWN = 5
 UNKNOWN_NODE = 0  # in place of an incarnation
+# In concatenated files, a byte order mark or a part in UTF-16 would hide only some of the names.
+_WITHOUT_MARKS = str.maketrans("\N{BOM}\N{REPLACEMENT CHARACTER}", "  ", "\0")
 
 
 class UnsoundListingError(DiscoError):
@@ -39,7 +41,7 @@ class Listing:
     """Host names in any letter case. `a` equals `a.example`, but `a.fra` is not `a.ams`."""
 
     def __init__(self, output: bytes) -> None:
-        self._names = set(output.decode("utf-8-sig", errors="replace").lower().split())
+        self._names = set(output.decode(errors="replace").translate(_WITHOUT_MARKS).lower().split())
         self._sorted = sorted(self._names)
 
     def __contains__(self, node: str) -> bool:

@@ -132,6 +132,9 @@ def lost(group):
     ("output", "node", "is_listed"),
     [
         (b"\xef\xbb\xbfWeb-1\r\nweb-2\t", "wEB-1", True),
+        (b"a\n\xef\xbb\xbfb\n", "b", True),
+        (b"a\xef\xbb\xbfb", "a", True),
+        (b"a\n" + "b\r\n".encode("utf-16"), "b", True),
         (b"a.example", "a", True),
         (b"a.example.", "a.example", True),
         (b"a", "a.example.org", True),
