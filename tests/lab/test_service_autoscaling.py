@@ -75,7 +75,7 @@ class Cloud:
 
     def __init__(self, lab, stack):
         self._lab, self._stack = lab, stack
-        self.hosts, self.monitored, self.secret = {}, set(), [OLD]
+        self.hosts, self.monitored, self.secret = {}, set(), OLD.to_text()
 
     def launch(self, *numbers):
         for number in numbers:
@@ -84,7 +84,7 @@ class Cloud:
             assert shell(host, block(PAGE, "Build the image")).returncode == 0
             host.reboot()
             host.write("/srv/instance_id", name(number))
-            host.write("/srv/secret", "".join(it.to_text() for it in self.secret))
+            host.write("/srv/secret", self.secret)
             self.hosts[number] = host
         self._publish()
         with ThreadPoolExecutor() as pool:
@@ -206,9 +206,12 @@ def test_a_group_replaces_its_hosts_and_its_key_without_an_operator(tmp_path):
         with requesting(lab, post) as answers:
             wait_for_shares(answers, cloud.names())
         with requesting(lab, post) as answers, prometheus(lab, cloud) as scrapes:
-            cloud.secret = [OLD, NEW]
             proxy.write("/srv/new.key", NEW.to_text())
-            rotation = block(PAGE, "Keep the template valid").replace("new.key", "/srv/new.key")
+            proxy.write("/srv/stored.key", OLD.to_text().rstrip())
+            append = block(PAGE, "Keep the template valid").splitlines()[-1]
+            assert shell(proxy, f"cd /srv; {append}").returncode == 0
+            cloud.secret = proxy.path("/srv/stored.key").read_text()
+            rotation = block(PAGE, "Keep the template valid", 1).replace("new.key", "/srv/new.key")
             rotation = rotation.replace("NEW", NEW.fingerprint).replace("OLD", OLD.fingerprint)
             install, use, remove = rotation.splitlines()
 
@@ -223,7 +226,7 @@ def test_a_group_replaces_its_hosts_and_its_key_without_an_operator(tmp_path):
                 assert watched(cloud.hosts[number].path("/srv/done").exists, 3 * TIMER_SECONDS)
             until(lambda: not proxy.turns(), "the end of the rollout")
 
-            cloud.secret = [NEW]
+            cloud.secret = NEW.to_text()
             proxy.write("/etc/discoagent/cluster.key", NEW.to_text())
             proxy.check(f"{BIN}/discoctl", "reload")
             cloud.launch(6, 7)
@@ -232,8 +235,35 @@ def test_a_group_replaces_its_hosts_and_its_key_without_an_operator(tmp_path):
             assert watched(cloud.knows_only_existing_hosts, 2 * TIMER_SECONDS)
             wait_for_shares(answers, cloud.names())
             assert watched(lambda: not cloud.complaints(), 3 * TIMER_SECONDS), cloud.complaints()
-            verified = shell(proxy, block(PAGE, "Forget terminated hosts"))
-            assert (verified.returncode, verified.stdout) == (0, "")
+            verify = block(PAGE, "Forget terminated hosts")
+            assert shell(proxy, verify.replace("ID", name(6))).returncode == 0
+            assert shell(proxy, verify.replace("ID", name(killed))).returncode == 1
 
         assert [it for it in answers if not re.fullmatch(r"i-\w{4}", it)] == []
     assert_no_alert(scrapes, tmp_path)
+
+
+@pytest.mark.lab
+@pytest.mark.release_only
+@pytest.mark.timeout(300)
+def test_the_unit_ends_its_own_drains_but_not_those_of_an_operator():
+    config = {"/etc/discoagent/agent.toml": f'node = "{name(1)}"\n', "/srv/instance_id": name(1)}
+    with installed(tree=IMAGE | config) as host:
+
+        def states():
+            return {it["service"]: it["state"] for it in host.told("list", "--all")}
+
+        host.check("systemctl", "enable", "--now", "discoagent", "drain.service")
+        for service in ("db", "cache", "queue"):
+            host.check(f"{BIN}/discoctl", "register", service, "--static")
+        host.check(f"{BIN}/discoctl", "drain", "db")
+        host.check("systemctl", "stop", "drain.service")
+        assert set(states().values()) == {"draining"}
+
+        host.check("systemctl", "start", "drain.service")
+        expected = {"db": "draining", "cache": "passing", "queue": "passing"}
+        assert states() == expected
+
+        host.reboot()
+        host.check("systemctl", "start", "drain.service")  # waits for the job of the boot
+        assert states() == expected
