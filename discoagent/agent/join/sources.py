@@ -34,6 +34,10 @@ class Sources:
         """Return what each source has found."""
         return [source.report() for source in self._running.values()]
 
+    def is_starting(self) -> bool:
+        """Return whether the first run of a command has not ended yet."""
+        return any(isinstance(it, Listing) and not it.has_run for it in self._running.values())
+
     def examine(self) -> list[Finding]:
         """Return a finding for each source."""
         return [source.examine() for source in self._running.values()]

@@ -105,6 +105,13 @@ def test_a_host_that_comes_later_is_found_and_then_the_command_rests(directory):
         assert warnings(b) == []
 
 
+def test_a_byte_order_mark_may_be_anywhere(directory):
+    with start_agent(directory, "a") as a:
+        entry = script(directory, f"echo; printf '\\357\\273\\277{a.bind}'")
+        with start_agent(directory, "b", join=[entry]) as b:
+            assert members(b) == {"a", "b"}
+
+
 def test_the_default_port_is_that_of_bind(directory):
     with start_agent(directory, "a", bind=f"{own_loopback()}:0") as a:
         host, port = a.bind.split(":")

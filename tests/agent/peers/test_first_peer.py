@@ -60,3 +60,79 @@ def test_a_host_without_seeds_has_converged_although_its_former_peer_is_gone(hos
 
 def test_seen_does_not_wait_for_a_peer_beyond_the_start(hosts):
     assert "alone" in launch(hosts, "a", OLD, join=[DEAD]).ask("seen", wait_ms=3_600_000)
+
+
+def launch_all(hosts, nodes, key):
+    return [launch(hosts, node, key) for node in nodes]
+
+
+def gate(agent):
+    return agent.ask("converged", wait_ms=20_000).get("alone")
+
+
+@pytest.mark.parametrize("operation", ["converged", "seen"])
+def test_hosts_with_an_old_key_do_not_pass_as_a_cluster_of_their_own(hosts, operation):
+    launch_all(hosts, "abc", NEW)
+
+    for node in "xyz":
+        stale = launch(hosts, node, OLD)
+        assert "none of our keys" in stale.ask(operation, wait_ms=10_000)["alone"]
+
+    hosts.wait(120.0)
+    assert "alone" in stale.ask(operation, wait_ms=10_000)
+
+
+def test_hosts_with_a_wrong_cluster_name_do_not_pass_either(hosts):
+    launch_all(hosts, "ab", NEW)
+    for node in "xy":
+        wrong = hosts.add(node)
+        wrong.settings |= {"cluster": "typo", "join": [it.endpoint for it in hosts.running()]}
+        write_keys(wrong, NEW)
+        wrong.start()
+        assert "typo" in gate(wrong)
+
+
+def test_a_welcome_that_outruns_the_refusals_does_not_open_the_gate(hosts):
+    good = launch_all(hosts, "ab", NEW)
+    launch(hosts, "x", OLD)
+    stale = hosts.add("y")
+    stale.settings["join"] = [it.endpoint for it in hosts.running()]
+    write_keys(stale, OLD)
+    hosts.network.cuts = {frozenset((stale.endpoint, it.endpoint)) for it in good}
+    stale.start()
+    hosts.loop.call_later(1.0, hosts.network.cuts.clear)
+    hosts.loop.call_later(1.1, hosts.network.update_links)
+
+    assert "none of our keys" in gate(stale)
+
+
+def test_a_good_host_passes_beside_stale_ones(hosts):
+    launch_all(hosts, "ab", NEW)
+    launch_all(hosts, "xy", OLD)
+
+    assert gate(launch(hosts, "c", NEW)) is None
+
+
+def test_a_tie_ends_with_the_stale_hosts(hosts):
+    launch(hosts, "a", NEW)
+    stale = launch_all(hosts, "xy", OLD)
+    good = launch(hosts, "b", NEW)
+    assert "none of our keys" in gate(good)
+
+    for agent in stale:
+        agent.kill()
+
+    assert "alone" not in good.ask("converged", wait_ms=120_000)
+
+
+def test_an_old_cluster_passes_although_stale_hosts_outnumber_it(hosts):
+    first = launch(hosts, "a", NEW)
+    later = [hosts.add(node) for node in "xyz"]
+    old = launch(hosts, "b", NEW, join=[it.endpoint for it in (first, *later)])
+    hosts.wait(90.0)
+    for agent in later:
+        write_keys(agent, OLD)
+        agent.start()
+    hosts.wait(15.0)
+
+    assert gate(old) is None
