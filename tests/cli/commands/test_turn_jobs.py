@@ -20,6 +20,8 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = pytest.mark.thorough
 
 PROMPT = {"agent.traffic.turns.LOOK_SECONDS": 0.05}
+# A stopped peer soon holds up no turn, but the answer still waits for its confirmation.
+SETTINGS = STEADY | {"timing.suspect_after": "3s"}
 QUICK = ("--drain=0s", "--settle=0s")
 # It runs the lines that it reads, so a test decides what the command does, and when it ends.
 SHELL = ("sh", "-c", 'echo "runs as $$"; while read -r line; do eval "$line"; done')
@@ -39,7 +41,7 @@ class Host:
         self.register()
 
     def start(self, node, **options):
-        options |= {"settings": STEADY, "constants": PROMPT}
+        options |= {"settings": SETTINGS, "constants": PROMPT}
         return self._stack.enter_context(start_agent(self.directory, node, **options))
 
     def answer(self, program, text):
@@ -148,24 +150,23 @@ def plans(seconds, kind="reboot"):
 
 
 @pytest.mark.parametrize(
-    ("program", "answer", "is_left_to_boot"),
+    ("case", "program", "answer"),
     [
-        ("systemctl", lambda: "stopping", True),
-        ("busctl", lambda: NO_PLANS.replace("false", "true"), True),
-        ("busctl", partial(plans, 1_500), True),
-        ("busctl", partial(plans, 1_500, "dry-reboot"), False),
-        ("busctl", partial(plans, 7_200), False),
+        ("begun", "systemctl", lambda: "stopping"),
+        ("inhibited", "busctl", lambda: NO_PLANS.replace("false", "true")),
+        ("due", "busctl", partial(plans, 1_500)),
+        ("dry", "busctl", partial(plans, 1_500, "dry-reboot")),
+        ("later", "busctl", partial(plans, 7_200)),
     ],
-    ids=["begun", "inhibited", "due", "dry", "later"],
 )
-def test_a_shutdown(host, request, program, answer, is_left_to_boot):
+def test_a_shutdown(host, case, program, answer):
+    is_left_to_boot = case not in ("dry", "later")
     job = host.job()
     host.answer(program, answer())
 
     assert finish(job) == 0
 
     assert (host.has_turn, host.maint is not None) == (is_left_to_boot, is_left_to_boot)
-    case = request.node.callspec.id
     assert any("is beyond --for" in it for it in job.lines) == (case == "later")
     if case == "due":  # `--for` counts from the shutdown
         assert host.maint["until"] > time.strftime("%FT%T", time.gmtime(time.time() + 3_000))
@@ -276,7 +277,7 @@ def test_a_signal_before_the_command_leaves_nothing(host, number):
 )
 def test_ctrl_c_leaves_nothing_while_the_answer_is_due(host, words):
     peer = host.start("b", join=[host.agent.bind])
-    wait_until(lambda: len(host.disco.members()) == 2)
+    wait_until(lambda: [it.state for it in host.disco.members()] == ["alive"] * 2)
     peer.signal(signal.SIGSTOP)
     job = host.ctl(*words.split())
     wait_until(lambda: host.maint)
