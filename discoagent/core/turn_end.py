@@ -9,6 +9,7 @@ calls `look` about once a second, each time with the last result.
     the turn ends if                the same registrations have been back for the settling time
 """
 
+from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 from operator import lt
 from typing import NamedTuple
@@ -25,6 +26,9 @@ class Headcount(NamedTuple):
     instances: int = 0
     listening: int = 0  # those with an active check, and others whose port accepts
     reachable: int = 0  # before the turn, those whose port accepts; after it, does not refuse
+
+
+_WHOLE = Headcount(1, 1, 1)
 
 
 class Observed(NamedTuple):
@@ -96,14 +100,10 @@ def look(
     is_back = (it for it in own if (it.pauses - awaited.pauses if it.pauses else it.is_usable))
     back = {(it.service, it.registration): _after(it) for it in is_back}
     # A service that crashes may be registered again before the next look.
-    lasting = {
-        key: Headcount(*map(min, it, back[key], strict=True))
-        for key, it in last.lasting.items()
-        if key in back
-    }
+    lasting = {key: _least(it, back[key]) for key, it in last.lasting.items() if key in back}
     failed = () if last.back_since is None else _lacking(needed, lasting)
     unsteady = last.unsteady.union(failed)
-    if missing := _lacking(needed, back):
+    if (failed or last.back_since is None) and (missing := _lacking(needed, back)):
         return Progress(missing, unsteady)
     if last.back_since is None or failed:
         return Progress((), unsteady, now, back)
@@ -121,22 +121,30 @@ def _needed(awaited: Awaited, elsewhere: Mapping[str, int]) -> dict[str, Headcou
 
 
 def _before(it: Observed) -> Headcount:
-    accepts = it.port is DialOutcome.OPEN
-    return Headcount(1, accepts or not it.is_unchecked, accepts)
+    return _WHOLE if it.port is DialOutcome.OPEN else Headcount(1, not it.is_unchecked, 0)
 
 
 def _after(it: Observed) -> Headcount:
     if it.pauses:  # it gets no calls, so its server may be stopped
-        return Headcount(1, 1, 1)
+        return _WHOLE
+    if it.port is DialOutcome.OPEN:
+        return _WHOLE
     # A check's result may be old. Only a refusal overrules it: a silent port may be firewalled.
-    return _before(it)._replace(reachable=it.port is not DialOutcome.REFUSED)
+    return Headcount(1, not it.is_unchecked, it.port is not DialOutcome.REFUSED)
+
+
+def _least(one: Headcount, other: Headcount) -> Headcount:
+    return one if one == other else Headcount(*map(min, one, other, strict=True))
 
 
 def _counted(instances: Iterable[tuple[str, Headcount]]) -> dict[str, Headcount]:
-    by_service: dict[str, list[Headcount]] = {}
-    for service, it in instances:
-        by_service.setdefault(service, []).append(it)
-    return {name: Headcount(*map(sum, zip(*it, strict=True))) for name, it in by_service.items()}
+    counts: dict[str, Headcount] = {}
+    for (service, it), times in Counter(instances).items():
+        total, listening, reachable = counts.get(service, (0, 0, 0))
+        counts[service] = Headcount(
+            total + times, listening + times * it.listening, reachable + times * it.reachable
+        )
+    return counts
 
 
 def _lacking(

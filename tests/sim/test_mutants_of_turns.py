@@ -65,7 +65,7 @@ def ports_are_not_tried(patch):
 
 @mutants.caught_by(ends.test_a_udp_service_holds_nothing_up)
 def each_port_must_accept(patch):
-    rewrite(patch, turn_end, "_before", "it.is_unchecked, accepts)", "it.is_unchecked, 1)")
+    rewrite(patch, turn_end, "_before", "it.is_unchecked, 0)", "it.is_unchecked, 1)")
 
 
 @mutants.caught_by(ends.test_a_crash_loop_holds_the_turn)
