@@ -38,6 +38,12 @@ class Directory:
         self._reports = {name: it for name, it in self._reports.items() if it[0] > self.date - life}
         self._listed = None
 
+    def presume(self, names: Iterable[str]) -> None:
+        """List these datacenters as never heard, until the first report replaces them."""
+        if self.date == NEVER:
+            self._reports = {"": (NEVER, tuple(Remote(it, None, None, 0, 0) for it in names))}
+            self._listed = None
+
     def is_complete(self, gateway: str, since: float) -> bool:
         """Return whether a gateway has reported after this time, and was no longer connecting.
 

@@ -15,9 +15,11 @@ from discoagent.agent.local_api.operations import ListCall, WatchCall
 from discoagent.agent.local_api.queries import Scope
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Reading, Replies
 from discoagent.agent.remote.driver import FederationDriver
+from discoagent.agent.remote.known_gateways import KnownGateways
 from discoagent.agent.remote.requests import RemoteRequests
 from discoagent.config.config import Config
 from discoagent.core.entry import Kind
+from discoagent.core.peer import NEVER
 from discoagent.datacenters.limits import DATACENTER_BYTES_MAX
 from discoagent.errors import DatacenterUnreachable, InvalidRequest
 from discoagent.model.instance import DEFAULT_DATACENTER
@@ -29,6 +31,7 @@ class Datacenters:
     def __init__(self, context: Context, watches: Watches) -> None:
         config = context.config
         self.counters: Counter[tuple[str, ...]] = Counter()
+        self.gateways = KnownGateways(context)
         self._name = config.datacenter or DEFAULT_DATACENTER
         self._config = config
         self._driver = context.driver
@@ -46,6 +49,16 @@ class Datacenters:
         elif config.gateway is not None:
             self._build(config)
         self._config = config
+
+    def store_gateways(self) -> None:
+        """Update what the next start must know of the gateways and the other datacenters."""
+        if self._remote is None:
+            self.gateways.update()
+            return
+        directory = self._remote.driver.federation.directory
+        is_reported = directory.date > NEVER
+        self.gateways.update([it.name for it in directory.listed()] if is_reported else None)
+        directory.presume(self._stored_names())
 
     def close(self) -> None:
         """Close the WAN, and drop the requests that wait."""
@@ -79,7 +92,7 @@ class Datacenters:
 
     def fail_over(self, later: Later, call: ListCall, local: Quality, then: Reading) -> None:
         """Run a query in the first datacenter that has such instances, beginning with the own."""
-        if (remote := self._if_needed()) is None:
+        if (remote := self._if_gateway()) is None:
             then(self._queries, local)
         else:
             remote.failover.read(later, call, self._queries, local, then)
@@ -119,12 +132,16 @@ class Datacenters:
         return () if remote is None else await remote.examine()
 
     def _if_needed(self) -> RemoteRequests | None:
-        if self._remote is None and self._driver.replica.gateways():
-            return self._build(self._config)
-        return self._remote
+        return self._remote or self._if_gateway()
+
+    def _if_gateway(self) -> RemoteRequests | None:
+        return (self._remote or self._build(self._config)) if self.gateways.has_any() else None
+
+    def _stored_names(self) -> list[str]:
+        return [it for it in self.gateways.datacenters if it != self._name.lower()]
 
     def _required(self, dc: str) -> RemoteRequests:
-        if (remote := self._if_needed()) is not None:
+        if (remote := self._if_gateway()) is not None:
             return remote
         if not self._readiness.ready:
             raise DatacenterUnreachable(f"{dc} is unreachable: this agent is not ready yet")
@@ -146,6 +163,7 @@ class Datacenters:
             screen=self._screen,
         )
         driver.configure(config.remote, config.gateway)
+        driver.federation.directory.presume(self._stored_names())
         driver.start()
         self._remote = RemoteRequests(driver, self._watches)
         return self._remote

@@ -11,9 +11,12 @@ from discoagent.agent.remote.driver import FederationDriver
 from discoagent.agent.remote.views import READABLE, Views
 from discoagent.core.entry import Kind
 from discoagent.core.limits import NEAREST
+from discoagent.core.peer import NEVER
 from discoagent.datacenters.messages import ViewKey
 from discoagent.datacenters.view import Condition, View
 from discoagent.errors import InvalidRequest
+
+UNNAMED = "*"  # stands for all other datacenters while no gateway has reported their names
 
 
 class Failover:
@@ -45,6 +48,8 @@ class Failover:
             if not self._driver.settings.failover and len(views) < NEAREST:  # passed over
                 known = {it.name for it in self._federation.directory.listed()}
                 silent += sorted(known - {it.key.datacenter for it in views})
+                if not known and self._federation.directory.date == NEVER:
+                    silent = [UNNAMED]
             then(local, lambda: {**quality(), "unreachable": silent})
 
         if any(local.listed(call)):

@@ -189,7 +189,7 @@ def test_an_agent_without_the_settings_builds_none_of_it():
 
     unwanted = ("discoagent.datacenters", "discoagent.agent.remote", "discoagent.mesh.wan")
     assert "discoagent.agent.incarnation" in modules
-    entry = ["discoagent.agent.remote.datacenters"]
+    entry = ["discoagent.agent.remote.datacenters", "discoagent.agent.remote.known_gateways"]
     assert sorted(it for it in modules if it.startswith(unwanted)) == entry
 
 

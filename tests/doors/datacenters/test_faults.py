@@ -81,6 +81,28 @@ def test_the_last_records_outlast_a_gateway_that_leaves_until_it_is_forgotten():
         wait_until(lambda: {ask(it).rcode() for it in names} == {dns.rcode.NXDOMAIN})
 
 
+@pytest.mark.release_only
+def test_no_name_is_denied_after_a_restart_while_the_gateway_has_left():
+    with east_and_west() as east:
+        east.sites.settings["east", "b"] = {"datacenter": "east"}  # or `a` would be alone
+        east.sites.start("east", "b")
+        east.sites["east"].wait_acquainted()
+        east.export("web", address="10.2.0.1", port=80)
+        with east.sites["east"]["g1"].raw() as gateway:
+            gateway.ask("leave")
+        assert east.sites["east"]["g1"].wait() == 0
+        east.sites["east"]["a"].stop()
+        east.sites.start("east", "a")
+
+        assert east.http.ask("/v1/resolve/web?dc=west").status == 503
+        found = east.http.ask("/v1/resolve/web?failover")
+        assert found.status == 503
+        assert "unreachable datacenters: west" in found.json["error"]["message"]
+        for domain in ("consul", "disco.internal"):
+            for name in ("web.service.west", "web.query"):
+                assert east.dns.ask(name, domain=domain).rcode() == dns.rcode.SERVFAIL
+
+
 def test_no_name_is_denied_while_no_gateway_answers():
     """The agent has never heard which datacenters there are."""
     with east_and_west() as east:
