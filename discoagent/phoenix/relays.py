@@ -4,7 +4,7 @@ Each message is encoded once. A server that cannot keep up reads its listener mo
 messages wait in the agent, which bounds them and sends `missed`.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Protocol
 
@@ -14,6 +14,7 @@ from discoagent.client._async.multiplexing import Multiplexer
 from discoagent.client._async.subscriptions import ListenSubscription
 from discoagent.model.message import Message
 from discoagent.phoenix import frames
+from discoagent.phoenix.outages import Outages
 from discoagent.phoenix.outbox import Kind, Unsent
 from discoagent.phoenix.pace import Delivery, Pace
 from discoagent.phoenix.shared import Failing, SharedStream, Source, opened
@@ -35,16 +36,24 @@ class Relay(SharedStream[Receiver, AsyncListener]):
     noun = "listener"
 
     def __init__(
-        self, source: Source, name: str, pace: Pace, before_message: Callable[[str], None]
+        self,
+        source: Source,
+        name: str,
+        pace: Pace,
+        before_message: Callable[[str], None],
+        outages: Outages | None = None,
     ) -> None:
         """`before_message` is called with the topic's name before each message is delivered."""
         super().__init__(source, name)
         self._pace = pace
         self._before_message = before_message
+        self._outages = outages
         self._is_away = False
 
     def take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
         """Process that the agent has gone away, or that the listener is in place."""
+        if not (up or self._is_away) and self._outages is not None:
+            self._outages.interrupt()
         self._is_away = not up
         self._set_current(is_current=up)
 
@@ -67,8 +76,25 @@ class Relay(SharedStream[Receiver, AsyncListener]):
         frame = frames.push(None, self.name, message.event, frames.dump(message.payload))
         return Unsent(frame, Kind.MESSAGE)
 
-    def _deliver(self, messages: Iterable[Message]) -> Awaitable[None]:
-        return self._pace.run(self._delivery(messages))
+    async def _deliver(self, messages: Iterable[Message]) -> None:
+        if (outages := self._outages) is None:
+            await self._pace.run(self._delivery(messages))
+            return
+        unread, held = iter(messages), list[Message]()
+
+        def until_held() -> Iterator[Message]:
+            if held:
+                yield held.pop()
+            for message in unread:
+                if message.event is not None and outages.holds(message.node):
+                    held.append(message)
+                    return
+                yield message
+
+        await self._pace.run(self._delivery(until_held()))
+        while held:
+            await outages.released()
+            await self._pace.run(self._delivery(until_held()))
 
     def _delivery(self, messages: Iterable[Message]) -> Delivery:
         spend = self._pace.spend

@@ -1,7 +1,6 @@
 """`on_connect` and `disconnect`, against real agents."""
 
 import asyncio
-import math
 import signal
 import sys
 import time
@@ -14,7 +13,7 @@ from discoagent.adapters.phoenix import PresenceApp, disconnect
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, Refused
-from discoagent.phoenix import hub, logouts
+from discoagent.phoenix import hub, logouts, outages
 from discoagent.phoenix.logouts import LOGOUT_TOPIC
 from tests.adapters.presence_app import SECRET, agent, app, authorize, disco, on_connect  # noqa: F401
 from tests.agent.harness import Cluster
@@ -322,18 +321,43 @@ async def test_a_sign_out_while_the_agent_is_away_closes_only_that_users_sockets
                 await other.beat()
 
 
+async def test_a_signed_out_tab_gets_nothing_of_the_backlog_of_a_restart():
+    with Cluster("a", "b") as cluster, Disco(cluster["b"].socket, timeout=DEADLINE) as far:
+        async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as near:
+            app = PresenceApp(authorize, on_connect=on_connect, disco=near, broadcasts=True)
+            async with connected(app, user="7") as own, connected(app, user="8") as other:
+                for tab in (own, other):
+                    await tab.join("room")
+                far.broadcast("room", "before")
+                for tab in (own, other):
+                    await tab.message()
+                for watching in app._logouts.values():
+                    watching._task.cancel()  # so the watch loses the race against the backlog
+
+                await asyncio.to_thread(cluster["a"].stop)
+                disconnect(far, 7)
+                for event in "xyz":
+                    far.broadcast("room", event)
+                await asyncio.to_thread(cluster.start, "a")
+
+                assert [(await other.message())[0] for _ in "xyz"] == [*"xyz"]
+                assert await own.close_code() == 1001
+                assert own.messages() == [("before", {})]
+
+
 @pytest.mark.timeout(3 * DEADLINE)
 async def test_after_an_outage_that_a_logout_may_not_outlast_all_tabs_sign_in_again(monkeypatch):
     skipped = 0
-    for module in (logouts, phoenix):
+    for module in (logouts, outages, phoenix):
         monkeypatch.setattr(module, "monotonic", lambda: time.monotonic() + skipped)
 
     async def outage(seconds):
         nonlocal skipped
+        (noticing,) = (it.outages for it in app._logouts.values())
         await asyncio.to_thread(cluster["a"].stop)
-        await until(lambda: all(it._away_since < math.inf for it in app._logouts.values()))
         skipped += seconds
         await asyncio.to_thread(cluster.start, "a")
+        await until(lambda: noticing._unanswered_seconds() < seconds)
 
     async def open_tabs():
         tabs = (connected(app, user=f"user{number}") for number in range(1_000))
@@ -350,6 +374,8 @@ async def test_after_an_outage_that_a_logout_may_not_outlast_all_tabs_sign_in_ag
                 for it in (near, far)
             )
             elsewhere = await stack.enter_async_context(connected(other_app, user="user1"))
+            (unaffected,) = (it.outages for it in other_app._logouts.values())
+            monkeypatch.setattr(unaffected, "_unanswered_seconds", lambda: 0)  # it skips no time
             tabs = await open_tabs()
 
             for number in range(2):  # short outages do not add up
