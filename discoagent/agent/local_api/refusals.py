@@ -20,6 +20,7 @@ CHANGES = frozenset(
     | {"track", "retrack", "untrack", "broadcast", "listen"}
     | {"add-check", "remove-check", "add-node-check", "remove-node-check", "node-ttl"}
 )
+_OF_POLICY = ("policy", "permission")  # kinds of errors
 _CORRECT = "correct the program that sends it"
 _REMEDIES = {
     "policy": "permit it in `{}` of [policy] and run `discoctl reload`, or use another name",
@@ -45,6 +46,10 @@ class RefusalLog:
         """End all troubles."""
         for troubles in (self._refused, self._checks, self._limits, self._bugs):
             troubles.clear()
+
+    def end_those_of_policy(self) -> None:
+        """End the troubles that a changed policy may have mended. A further refusal is new."""
+        self._refused.end_all(lambda key: isinstance(key, tuple) and key[3] in _OF_POLICY)
 
     def refused(self, caller: Caller, error: DiscoError) -> None:
         """Report the error with which a request is answered, unless it is an ordinary one."""

@@ -36,7 +36,9 @@ class Host:
     def reload(self, grants):
         self._file.write_text(f"[policy]\noperators = ['*']\nlisten = {{ {grants} }}\n")
         with Disco(self.socket, timeout=DEADLINE) as disco:
-            assert not disco.reload()["problems"]
+            result = disco.reload()
+        assert not result["problems"]
+        return result["warnings"]
 
 
 @pytest.fixture
@@ -96,6 +98,20 @@ async def test_browsers_lose_only_the_forbidden_topics_until_the_policy_is_corre
             await disco.broadcast("shop:idle", "corrected")
             await tab.message()
             assert [event for event, _ in tab.messages()] == ["before", "after", "corrected"]
+
+
+def test_a_mistyped_name_is_reported_until_it_is_corrected(host):
+    def findings():
+        return [it for it in map(str, host.agent.findings()) if "[policy]" in it]
+
+    (warning,) = host.reload(f'"shop:*" = ["www-dta", "@stff"], open = ["*", "root", {OWNER}]')
+    assert "names 'www-dta', '@stff', which" in warning
+    with Disco(host.socket, timeout=DEADLINE) as disco, pytest.raises(Refused):
+        disco.listen("shop:news")
+    assert len(findings()) == 2
+
+    assert not host.reload(f'"shop:*" = [{OWN_GROUP}]')
+    assert not findings()
 
 
 async def test_a_listener_stays_until_its_groups_can_be_looked_up():
