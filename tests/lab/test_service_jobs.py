@@ -106,8 +106,11 @@ class Site:
         self._promote(min(servers))
 
     def _allow_logins(self, name):
-        login = self.servers[name].command("env", "-i", "PATH=/usr/local/bin:/usr/bin", "sh", "-c")
-        (self.directory / name).write_text(shlex.join(login))
+        # A shutdown stops all processes for a moment. nsenter would then stop itself too, and never
+        # reap its child, for which the host's end waits. So a shell is the parent.
+        shell = "env", "-i", "PATH=/usr/local/bin:/usr/bin", "sh", "-c", 'sh -c "$0"; exit $?'
+        nsenter, *arguments = self.servers[name].command(*shell)
+        (self.directory / name).write_text(shlex.join([nsenter, "--no-fork", *arguments]))
 
     def _promote(self, name):
         self.primary = name
