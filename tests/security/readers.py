@@ -258,7 +258,7 @@ READING_COMMANDS = {
 # These change something, or need no agent. `OPERATIONS` has their requests.
 OTHER_COMMANDS = {
     *("run", "register", "update", "renew", "check", "ttl", "maint", "drain", "deregister"),
-    *("track", "retrack", "untrack", "broadcast", "join", "leave", "forget"),
+    *("track", "retrack", "untrack", "broadcast", "join", "leave", "forget", "turn"),
     *("keygen", "init", "install-units", "uninstall-units", "dev", "sim", "manual", "schema"),
     "completion",
 }
