@@ -17,7 +17,6 @@ from discoagent.cli.child import (
     Child,
     NotStartedError,
     Signals,
-    adopt_orphans,
     check_executable,
     not_ignored,
     reap_orphans,
@@ -28,6 +27,7 @@ from discoagent.cli.turn_wait import JOB_VARIABLE, NodeStatus, StoppedError, Tur
 from discoagent.cli.views import plain, span
 from discoagent.client._sync.client import Disco
 from discoagent.errors import DiscoError
+from discoagent.syscalls import adopt_orphans
 from discoagent.system import proc
 from discoagent.system.systemd import host_stops, seconds_to_shutdown, stopping_units
 

@@ -15,6 +15,8 @@ from operator import lt
 from typing import NamedTuple
 
 from discoagent.core.effects import DialOutcome
+from discoagent.core.kept_instances import InstanceReader
+from discoagent.core.replica import Replica
 from discoagent.core.traffic import Action, Rule
 
 type Registration = tuple[str, Hashable]  # a service, and `Observed.registration`
@@ -66,6 +68,19 @@ class Progress(NamedTuple):
 def pauses_among(rules: Iterable[Rule]) -> frozenset[int]:
     """Return the versions of the pauses."""
     return frozenset(it.version for it in rules if it.action is Action.PAUSE)
+
+
+def usable_elsewhere(
+    replica: Replica, reader: InstanceReader, services: Iterable[str]
+) -> dict[str, int]:
+    """Return the number of each service's usable instances on other nodes."""
+    own = replica.id.node
+    return {
+        service: sum(
+            node != own and reader.is_usable(it) for node, it in replica.instances(service)
+        )
+        for service in services
+    }
 
 
 def awaited_by(

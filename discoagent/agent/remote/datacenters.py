@@ -22,7 +22,6 @@ from discoagent.core.entry import Kind
 from discoagent.core.peer import NEVER
 from discoagent.datacenters.limits import DATACENTER_BYTES_MAX
 from discoagent.errors import DatacenterUnreachable, InvalidRequest
-from discoagent.model.instance import DEFAULT_DATACENTER
 
 
 class Datacenters:
@@ -32,7 +31,7 @@ class Datacenters:
         config = context.config
         self.counters: Counter[tuple[str, ...]] = Counter()
         self.gateways = KnownGateways(context)
-        self._name = config.datacenter or DEFAULT_DATACENTER
+        self._name = context.datacenter
         self._config = config
         self._driver = context.driver
         self._readiness = context.readiness
