@@ -171,7 +171,9 @@ class Exporter:
             it, node = table.slices[key], key[1]
             self._old_clocks.pop((table, key), None)
             standing = self._steadiness.of(node)
-            if not self._differs_by_clock_at_most(node, standing):
+            if node not in self._filled:  # its first slice, which the next tick need not repeat
+                self._described[node] = standing
+            elif not self._differs_by_clock_at_most(node, standing):
                 self._described.pop(node, None)  # so the next tick makes its slices agree
             standing = standing or Standing(it.position, State.GONE, b"")
             if it.entries:

@@ -11,6 +11,7 @@ from discoagent.core.entry import Kind
 from discoagent.datacenters import limits
 from discoagent.datacenters.exporter import CLOCK_HOLD
 from discoagent.datacenters.messages import State
+from discoagent.datacenters.table import Table
 from discoagent.datacenters.view import Condition
 from discoagent.sim import Profile, Restore
 from discoagent.sim.datacenters.checks import RECOVERY
@@ -209,6 +210,27 @@ def test_only_the_clock_is_held_back() -> None:
     world.run(0.5)
     west.pause("a", 10)
     world.until(lambda: shown.state is State.DOUBTFUL, within=4)
+
+
+def test_ticks_do_not_repeat_the_slices_of_a_new_view(monkeypatch) -> None:
+    """With those of a whole datacenter, one tick would stall the gateway."""
+    world, east, west, _ = two()
+    west.register("g2", "api", "a1")
+    world.run(RECOVERY)
+    described, describe = [], Table.describe
+
+    def noting(table, key, *rest):
+        if table.key.name == "api":
+            described.append(table)
+        describe(table, key, *rest)
+
+    monkeypatch.setattr(Table, "describe", noting)
+    watch = east.watch("a", "west", "api")
+    world.run(2)
+
+    assert watch.shown == ["api/a1@g2"]
+    exported = [*west.agents["g1"].federation.gateway.exporter.shelf]
+    assert len([it for it in described if it in exported]) == 1
 
 
 def test_an_empty_copy_keeps_no_slice_visible() -> None:
