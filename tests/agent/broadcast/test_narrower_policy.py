@@ -50,7 +50,10 @@ def host():
             directory,
             program=hung_lookups.__name__,
             arguments=["--config", str(file)],
-            constants={"agent.broadcast.revocation.WAIT_SECONDS": DEADLINE},
+            constants={
+                "agent.broadcast.revocation.WAIT_SECONDS": DEADLINE,
+                "agent.host.policy_names.LOOKUPS_SECONDS": DEADLINE,
+            },
         ) as agent:
             yield Host(agent, file)
 

@@ -108,7 +108,7 @@ def test_a_host_that_comes_later_is_found_and_then_the_command_rests(directory):
 def test_a_byte_order_mark_may_be_anywhere(directory):
     with start_agent(directory, "a") as a:
         entry = script(directory, f"echo; printf '\\357\\273\\277{a.bind}'")
-        with start_agent(directory, "b", join=[entry]) as b:
+        with start_agent(directory, "b", join=[entry], constants=NEVER_ALONE) as b:
             assert members(b) == {"a", "b"}
 
 
@@ -117,7 +117,8 @@ def test_the_default_port_is_that_of_bind(directory):
         host, port = a.bind.split(":")
         other = "127.200." + host.split(".", 2)[2]
         entry = script(directory, f"echo {host} {other}")
-        with start_agent(directory, "b", bind=f"{other}:{port}", join=[entry]) as b:
+        bind = f"{other}:{port}"
+        with start_agent(directory, "b", bind=bind, join=[entry], constants=NEVER_ALONE) as b:
             assert members(b) == {"a", "b"}
 
 

@@ -10,8 +10,8 @@ give_up = CommandRun._give_up
 def give_up_once_it_has_written(run: CommandRun, why: str) -> None:
     """Extend the time of a command that starts slowly, because the warning quotes its stderr."""
     _, errors = run._kept()
-    if why == "time" and not errors:
-        run._timer = run._loop.call_later(listing.TIMEOUT, run._give_up, why)
+    if why in ("time", "load") and not errors:
+        run._timer = run._loop.call_later(listing.TIMEOUT, run._give_up, "time")
     else:
         give_up(run, why)
 
