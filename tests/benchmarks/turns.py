@@ -95,7 +95,7 @@ def _flags(hosts):
     world = World(0, Profile(turns=1.0, latency=(0.000_5, 0.002)))
     for number in range(hosts):
         world.start(f"h{number}")
-        world.register(f"h{number}", "web", "web")
+        world.register(f"h{number}", "web", "web0")
     world.run(5.0)
 
     def keep_trying(host):
