@@ -20,7 +20,7 @@ from discoagent.errors import DiscoError
 from discoagent.mesh.curve import NodeKey
 from discoagent.mesh.inflow import flooding
 from discoagent.mesh.screening import Screen
-from discoagent.mesh.sockets import new_context
+from discoagent.mesh.sockets import end_context, new_context
 from discoagent.mesh.wan_link import WanLink
 from discoagent.mesh.wan_port import WanPort
 from discoagent.model.cluster_key import ClusterKey
@@ -132,7 +132,7 @@ class WanSockets:
         if self.port is not None:
             self.port.close()
             self.port = None
-        self._context.term()
+        end_context(self._context)
 
     def _look(self) -> None:
         connections = len(self.links) + (self.port.connections if self.port else 0)
