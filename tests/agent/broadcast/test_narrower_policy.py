@@ -53,6 +53,7 @@ def host():
             constants={
                 "agent.broadcast.revocation.WAIT_SECONDS": DEADLINE,
                 "agent.host.policy_names.LOOKUPS_SECONDS": DEADLINE,
+                "system.accounts.WAIT_SECONDS": DEADLINE,
             },
         ) as agent:
             yield Host(agent, file)
