@@ -132,9 +132,10 @@ async def test_joins_without_an_agent(tmp_path, lines, monkeypatch):
 
 
 async def test_each_bug_of_authorize_has_one_traceback(app, caplog, monkeypatch):
-    monkeypatch.setattr(phoenix, "AUTHORIZE_SECONDS_MAX", 0.01)
     async with connected(app) as client:
         for payload in [{"fail": "plain"}, {"fail": "ours"}, {"hang": 1}] * 3:
+            seconds = 0.01 if "hang" in payload else DEADLINE
+            monkeypatch.setattr(phoenix, "AUTHORIZE_SECONDS_MAX", seconds)
             assert await client.ask("bugs", "phx_join", payload) == error("internal error")
 
     assert [bool(it.exc_info) for it in caplog.records] == [True] * 3
