@@ -14,6 +14,7 @@ def hosts(monkeypatch):
         yield made
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("operation", ["converged", "seen"])
 def test_dead_seeds_and_a_wrong_key_are_told_apart(hosts, operation):
     launch(hosts, "a", NEW)
@@ -70,6 +71,7 @@ def gate(agent):
     return agent.ask("converged", wait_ms=20_000).get("alone")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("operation", ["converged", "seen"])
 def test_hosts_with_an_old_key_do_not_pass_as_a_cluster_of_their_own(hosts, operation):
     launch_all(hosts, "abc", NEW)
