@@ -32,7 +32,7 @@ REJECTED = {
 class Code:
     """A tree of the project. `prelude` is Python that runs before each of its commands.
 
-    With `may_fork`, its agents start by fork, which takes a tenth of the time.
+    With `may_fork` and no prelude, its agents start by fork, which takes a tenth of the time.
     """
 
     root: Path
@@ -78,7 +78,7 @@ class _Agent(Running):
         super().__init__([*code.command("discoagent"), *flags], code.environment)
 
     def _start(self, argv, environ, stdin):
-        if preloaded.in_use and self._code.may_fork:
+        if preloaded.in_use and self._code.may_fork and not self._code.prelude:
             return preloaded.Forked([*map(str, self._flags)], environ, tree=str(self._code.root))
         return super()._start(argv, environ, stdin)
 
