@@ -230,6 +230,9 @@ def test_the_loss_of_the_last_gateway_outlasts_a_restart_and_ends_by_the_manual(
         sites.start("east", "a")
         door.start()
         prometheus.wait_for("up == 1")
+        prometheus.wait_for(listed.replace("local", "unreachable") + " == 1")
+        with sites["east"]["a"].raw() as asker:  # as `forget_after` does
+            asker.ask("forget", node="g1")
         prometheus.wait_for(listed, 0)
         wait_until(lambda: prometheus.series(firing), FIRING_SECONDS_MAX)
 
