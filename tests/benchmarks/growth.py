@@ -21,7 +21,7 @@ import dns.query
 from tests.agent.keyed import KeyedCluster
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.hosts import PATIENCE, Client, Host, definition, doors_of
-from tests.benchmarks.kit.processes import ran, resident
+from tests.benchmarks.kit.processes import ran, ran_since, resident
 from tests.benchmarks.kit.report import Pair, at_most, in_turns, row, timed, title
 from tests.waiting import wait_until
 
@@ -130,7 +130,7 @@ def _change(site: Site, door: str) -> float:
     before = ran(pid)
     site.elsewhere.question("register", **load.record(next(NUMBERS), site.services[0]))
     load.pause(QUIET)
-    return (ran(pid) - before) * 1000
+    return ran_since(pid, before) * 1000
 
 
 def _followed(sites: Sequence[Site], samples: int) -> None:
