@@ -27,6 +27,11 @@ def test_each_end_has_its_evidence() -> None:
         assert alive["evidence"]["spoke_ms"] is not None
         assert a.ask("why", node="a")["changes"] == []
         assert a.refusal("why", node="x").code == 1
+        with cluster["d"].raw() as d:
+            d.ask("maint", on=True, reason="new disk")
+        wait_until(lambda: a.ask("why", node="d")["maint"])
+        assert a.ask("why", node="d")["maint"]["reason"] == "new disk"
+        assert a.ask("why", node="c")["maint"] is None
 
         with cluster["b"].raw() as b:
             b.register("web", lifetime=["static"])
