@@ -84,6 +84,7 @@ def test_hosts_with_an_old_key_do_not_pass_as_a_cluster_of_their_own(hosts, oper
     assert "alone" in stale.ask(operation, wait_ms=10_000)
 
 
+@pytest.mark.thorough
 def test_hosts_with_a_wrong_cluster_name_do_not_pass_either(hosts):
     launch_all(hosts, "ab", NEW)
     for node in "xy":
@@ -94,6 +95,7 @@ def test_hosts_with_a_wrong_cluster_name_do_not_pass_either(hosts):
         assert "typo" in gate(wrong)
 
 
+@pytest.mark.thorough
 def test_a_welcome_that_outruns_the_refusals_does_not_open_the_gate(hosts):
     good = launch_all(hosts, "ab", NEW)
     launch(hosts, "x", OLD)
@@ -108,6 +110,7 @@ def test_a_welcome_that_outruns_the_refusals_does_not_open_the_gate(hosts):
     assert "none of our keys" in gate(stale)
 
 
+@pytest.mark.thorough
 def test_a_good_host_passes_beside_stale_ones(hosts):
     launch_all(hosts, "ab", NEW)
     launch_all(hosts, "xy", OLD)
@@ -115,6 +118,7 @@ def test_a_good_host_passes_beside_stale_ones(hosts):
     assert gate(launch(hosts, "c", NEW)) is None
 
 
+@pytest.mark.thorough
 def test_a_tie_ends_with_the_stale_hosts(hosts):
     launch(hosts, "a", NEW)
     stale = launch_all(hosts, "xy", OLD)
@@ -127,6 +131,7 @@ def test_a_tie_ends_with_the_stale_hosts(hosts):
     assert "alone" not in good.ask("converged", wait_ms=120_000)
 
 
+@pytest.mark.thorough
 def test_an_old_cluster_passes_although_stale_hosts_outnumber_it(hosts):
     first = launch(hosts, "a", NEW)
     later = [hosts.add(node) for node in "xyz"]
