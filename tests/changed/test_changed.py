@@ -44,6 +44,7 @@ def root(tmp_path):
     ("file", "expected"),
     [
         ("discoagent/a/known.py", {"a/test_quick.py": {WHOLE}, "a/test_slow.py": {"test_one"}}),
+        ("discoagent/a/slow.py", {**OF_THE_FOLDER, "a/test_slow.py": {WHOLE}}),
         ("discoagent/a/stale.py", OF_THE_FOLDER),
         ("discoagent/a/new/page.js", OF_THE_FOLDER),
         ("tests/a/helper.py", OF_THE_FOLDER),
