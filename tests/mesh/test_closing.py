@@ -1,14 +1,17 @@
 """The end of a ZeroMQ context, after which the next incarnation listens on the same ports."""
 
 import signal
+import subprocess
+import sys
 import threading
 import time
 
+import pytest
 import zmq
 
 from discoagent.mesh.sockets import FAREWELL_LINGER_MS, end_context, new_context
 from tests.ports import free_address
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 
 def test_a_signal_does_not_shorten_it_and_is_handled():
@@ -38,3 +41,22 @@ def test_a_signal_does_not_shorten_it_and_is_handled():
         signal.signal(signal.SIGUSR1, former)
 
     assert waited_ms > FAREWELL_LINGER_MS / 2
+
+
+LEAKING = """
+import signal, sys, zmq
+from discoagent.mesh.sockets import end_context, new_context
+context = new_context()
+leaked = context.socket(zmq.DEALER)
+signal.signal(signal.SIGALRM, lambda *_: sys.exit(9))
+signal.setitimer(signal.ITIMER_REAL, 0.2)
+end_context(context)
+"""
+
+
+@pytest.mark.thorough
+def test_an_alarm_ends_the_wait_for_a_leaked_socket():
+    """That is how the time limit of a test works."""
+    done = subprocess.run([sys.executable, "-c", LEAKING], timeout=DEADLINE, check=False)
+
+    assert done.returncode == 9
