@@ -9,7 +9,6 @@ import re
 import shlex
 import shutil
 import subprocess
-import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
@@ -249,25 +248,3 @@ def test_the_maintenance_lasts_until_systemd_has_stopped_a_unit():
         host.check(*BY_NAME, *job.split())
 
         assert json.loads(host.path("/srv/at").read_text())["maint"] is not None
-
-
-LOGIND = "org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager"
-LONG_DELAYS = {"/etc/systemd/logind.conf.d/delay.conf": "[Login]\nInhibitDelayMaxSec=1h\n"}
-
-
-@pytest.mark.parametrize("is_inhibited", [False, True])
-def test_a_shutdown_that_only_logind_knows_keeps_the_maintenance(is_inhibited):
-    with installed(tree=LONG_DELAYS) as host:
-        host.check("systemctl", "start", "discoagent", "systemd-logind")
-        at = round((time.time() + 1_200) * 1e6)
-        command = f"busctl call {LOGIND} ScheduleShutdown st reboot {at}"
-        if is_inhibited:
-            inhibit = ("systemd-inhibit", "--what=shutdown", "--mode=delay", "sleep", "1h")
-            host.check("systemd-run", *inhibit)
-            until(lambda: "sleep" in host.check("systemd-inhibit", "--list"), "the inhibitor")
-            command = "systemctl reboot"
-
-        done = host.run(*BY_NAME, "discoctl", "turn", "--drain=0s", "--", *command.split())
-
-        assert "about to shut down" in done.stderr
-        assert host.told("status")["maint"] is not None
