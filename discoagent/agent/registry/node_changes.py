@@ -17,7 +17,7 @@ from discoagent.model.concealment import concealed
 from discoagent.model.instance import HEALTHY, Mode, body_of
 
 SEARCHES_MAX = 8  # for tags in one step; with more rules, all of their services are visited
-TURN = 0.005  # seconds for the changes of a whole node before other work gets a turn
+SLICE_SECONDS = 0.005  # for the changes of a whole node, before other work runs
 
 
 class NodeChanges:
@@ -102,7 +102,7 @@ class NodeChanges:
 
     def _take_turn(self) -> None:
         self._turn = None
-        until = self._loop.time() + TURN
+        until = self._loop.time() + SLICE_SECONDS
         while self._behind:
             entry = self._entries.get(self._behind.popleft())
             if entry is not None:

@@ -5,7 +5,7 @@ import random
 from collections.abc import Awaitable, Callable
 
 from discoagent.agent.context import Context
-from discoagent.agent.registry.node_changes import TURN, NodeChanges
+from discoagent.agent.registry.node_changes import SLICE_SECONDS, NodeChanges
 from discoagent.agent.traffic.body_reader import BodyReader
 from discoagent.core import guard
 from discoagent.core.effects import SeenBy
@@ -52,7 +52,7 @@ class Guard:
         change: Callable[[], object],
         prepare: Callable[[], Awaitable[object]] | None,
     ) -> Done:
-        time_slice = TimeSlice(TURN)
+        time_slice = TimeSlice(SLICE_SECONDS)
         while True:
             match attempt.advance(self._driver.now()):
                 case guard.Wait(seconds):

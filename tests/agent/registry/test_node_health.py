@@ -192,7 +192,7 @@ def test_the_largest_instance_still_fits():
 
 def test_instances_are_changed_in_many_turns(monkeypatch):
     """The answer waits for the last of them, also if another change comes between."""
-    monkeypatch.setattr(node_changes, "TURN", 0.0)
+    monkeypatch.setattr(node_changes, "SLICE_SECONDS", 0.0)
 
     async def story(world):
         for number in range(20):

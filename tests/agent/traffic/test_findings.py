@@ -52,7 +52,7 @@ def test_a_rule_for_the_former_name_of_a_renamed_host(site):
 
 
 def test_other_work_gets_turns_during_the_examination(site, monkeypatch):
-    monkeypatch.setattr(traffic_findings, "TURN", 0.0)
+    monkeypatch.setattr(traffic_findings, "SLICE_SECONDS", 0.0)
     monkeypatch.setattr(selection, "ENTRIES_PER_STEP", 1)
     for number in range(2, 12):
         site.register("h1", id=str(number), tags=["blue"])

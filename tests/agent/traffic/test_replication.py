@@ -53,7 +53,7 @@ def test_a_start_completes_an_interrupted_change_also_for_a_watch_that_resumes(s
     token = ServiceEvent.from_row(site["h2"].watch()[-1]).token
     take_turn = NodeChanges._take_turn
     with monkeypatch.context() as patch:  # only the first turn runs
-        patch.setattr(node_changes, "TURN", 0.0)
+        patch.setattr(node_changes, "SLICE_SECONDS", 0.0)
         patch.setattr(NodeChanges, "_take_turn", lambda it: it._turn or take_turn(it))
         missing = site.change("pause", node="h2", wait_ms=1_000)["missing"]
         assert missing == [{"node": "h2", "why": "silent"}]
