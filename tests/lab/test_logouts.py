@@ -42,3 +42,24 @@ async def test_a_healed_partition_delivers_new_logouts_and_repeats_none(seconds)
                     assert set(await disco.presence(LOGOUT_TOPIC)) == {"alice", "bob"}
                     await new.sees("room", {})
                     await new.beat()
+
+
+@pytest.mark.lab
+@pytest.mark.soak
+@pytest.mark.timeout(3_700)
+@pytest.mark.parametrize("seconds", [320, 3_500])
+async def test_a_ban_outlasts_a_long_partition_of_two_hosts(seconds):
+    """The stories on virtual time lack TCP, whose retries become rare in a long partition."""
+    with Cluster(2) as cluster:
+        cluster.start()
+        async with AsyncDisco(cluster.lab.path(1, SOCKET)) as disco:
+            app = PresenceApp(authorize, disco=disco, on_connect=on_connect, idle=2 * seconds)
+            async with connected(app, user="alice") as alice, connected(app, user="bob") as bob:
+                cluster.lab.split({1}, {2})
+                disconnect(cluster[2].disco, "bob")
+                await asyncio.sleep(seconds)
+                await bob.beat()
+
+                cluster.lab.heal()
+                assert await asyncio.wait_for(bob.close_code(), 5) == 1001
+                await alice.beat()

@@ -1,6 +1,7 @@
 """A network in memory for whole agents. It delivers each message at once, in order."""
 
 import asyncio
+import contextvars
 from collections import Counter
 from types import SimpleNamespace
 
@@ -49,6 +50,7 @@ class _Transport:
         self._keys = keys
         self._network, self._replica, self._endpoint = network, replica, bind
         self._loop = asyncio.get_running_loop()
+        self._context = contextvars.copy_context()  # callbacks run as the agent that receives
         self._links = {}  # by endpoint: the peer's transport, or None while the link is down
         self._heartbeats = []
         self.bound = endpoints.parse(bind)
@@ -134,7 +136,7 @@ class _Transport:
             if self._is_plugged:
                 callback(*arguments)
 
-        self._loop.call_soon(call)
+        self._loop.call_soon(call, context=self._context)
 
     def _no_result(self, *_):
         return {}
