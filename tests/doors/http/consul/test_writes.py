@@ -96,6 +96,17 @@ def test_a_deregistration_ends_the_maintenance(host):
     assert host.disco.get("again").state == "passing"
 
 
+def test_a_pause_outlasts_a_deregistration(host):
+    put(host, "service/register", {"Name": "paused", "Port": 80})
+    host.disco.pause_traffic("paused", force=True)
+    put(host, "service/deregister/paused")
+    put(host, "service/register", {"Name": "paused", "Port": 80})
+    state = host.disco.get("paused").state
+    host.disco.resume_traffic("paused")
+
+    assert state == "maint"
+
+
 def test_everything_outlasts_restarts_of_agent_and_door():
     with scratch_directory() as directory, Host(directory) as host:
         put(host, "service/register", {"Name": "Order API", "ID": "o:1", "Check": UP})
