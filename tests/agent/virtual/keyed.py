@@ -2,9 +2,20 @@
 
 import os
 
+from discoagent import durable
+from discoagent.agent.keys.rotation import RING_TIMEOUT
 from discoagent.model.cluster_key import ClusterKey
+from tests.agent.virtual.agents import virtual_hosts
 
 OLD, NEW, THIRD = (ClusterKey(bytes([it]) * 32) for it in b"onx")
+LONG = 3 * RING_TIMEOUT
+
+
+def unsynced_hosts(monkeypatch):
+    """Return `virtual_hosts` whose key rings are written without waiting for the disk."""
+    monkeypatch.setattr(durable, "sync_file", lambda file: file.flush())
+    monkeypatch.setattr(durable, "sync_directory", lambda _: None)
+    return virtual_hosts(monkeypatch)
 
 
 def write_keys(agent, *keys):
@@ -50,3 +61,19 @@ def rotate(hosts, agent, old, new, *, force=False):
     change_keys(hosts, agent, "install", new)
     change_keys(hosts, agent, "use", new)
     change_keys(hosts, agent, "remove", old, force=force)
+
+
+def cluster(hosts, nodes, *keys):
+    agents = [launch(hosts, it, *keys) for it in nodes]
+    hosts.wait(3.0)
+    return agents
+
+
+def have_joined(agents, key):
+    nodes = {it.node for it in agents}
+    return all(alive_at(it) == nodes and key_in_use(it) == key.fingerprint for it in agents)
+
+
+def accepted_by(agent):
+    """Return the keys with which an agent listens or connects."""
+    return set(agent.incarnation.context.keyring.keys.cluster)
