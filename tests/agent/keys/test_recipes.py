@@ -92,6 +92,21 @@ def test_the_remedy_if_no_key_was_ever_installed(hosts):
     assert have_joined(members, NEW)
 
 
+def test_the_removal_outlasts_the_replacement_of_files_to_which_the_key_was_appended(hosts):
+    """So a ring must apply although it only names the file's key, as that of a thief does too."""
+    a, _ = members = cluster(hosts, "ab", OLD)
+    for agent in members:
+        reload_keys(agent, OLD, NEW)
+    change_keys(hosts, a, "use", NEW)
+    change_keys(hosts, a, "remove", OLD)
+    for agent in members:
+        reload_keys(agent, NEW)
+
+    members += cluster(hosts, "x", OLD, NEW)
+
+    hosts.wait_until(lambda: have_only(members, NEW))
+
+
 def steal(hosts, members):
     """Follow "After a theft" up to its first command."""
     for agent in members:
@@ -218,7 +233,7 @@ class Story:
         if agent in self.missed_theft:
             self.missed_theft.remove(agent)
             readmit(agent, self.key)
-        # Another first line is a choice of that key, so the file must not begin with the former one.
+        # Another first line is a choice of that key, so the one in use comes first.
         reload_keys(agent, *sorted(self.template, key=lambda it: it != self.key))
         self.members.append(agent)
 
