@@ -50,6 +50,7 @@ def test_status(disco: Disco, ask: Ask) -> None:
     assert (found["members"], found["instances"]) == ({"alive": 2}, {"local": 0, "total": 0})
     assert ask("status").out.startswith(f"● a - discoagent {found['version']}, cluster cli\n")
     assert " Timing: heartbeat_interval 1s, suspect_after 30s, " in ask("status").out
+    assert ask("status", "-o", "name").out == "a\n"
     assert ask("status", "--wait-ready").code == 0
     assert ask("status", "--wait-ready", "1s", "-o", "json").json["ready"] is True
 
