@@ -195,7 +195,7 @@ class Chaos:
     def _take_turns(self) -> None:
         """Let some hosts attempt a turn or a guarded pause, or end the pauses."""
         world, rng = self._world, self._rng
-        floors = dict.fromkeys(SERVICES, 1 + world.seed % 2)
+        floors = dict.fromkeys(SERVICES, 2) if world.seed % 2 else {}
         # A punctual world checks each pause, which cannot foresee the return of an empty service.
         if world.seed % 5 < len(SERVICES) and not world.profile.is_punctual:
             floors[SERVICES[world.seed % 5]] = 0
@@ -222,7 +222,9 @@ class Chaos:
     def _cut(self) -> None:
         world, rng = self._world, self._rng
         names = sorted(world.hosts)
-        if rng.random() < 0.5:
+        if world.profile.turns and rng.random() < 0.5:
+            world.close_firewall(rng.choice(names))
+        elif rng.random() < 0.5:
             some = set(rng.sample(names, rng.randint(1, len(names) - 1)))
             is_firewall = world.profile.serving and rng.random() < 0.8
             world.partition(some, set(names) - some, agents_only=is_firewall)

@@ -5,9 +5,10 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from discoagent.core.traffic import Rule
-from discoagent.core.turn_end import Awaited
+from discoagent.core.turn_end import QUESTIONS_KEPT, Awaited
 
 NOT_WHILE_BROKEN = "no turn ends while a service is broken"
+NOT_WHILE_UNSEEN = "no turn ends while all peers have its host down"
 HEALTHY_HOSTS_END = "the turn of a healthy host ends"
 
 
@@ -17,6 +18,8 @@ class View(NamedTuple):
     at: float
     serving: frozenset[tuple[str, bytes]]
     elsewhere: Mapping[str, int]
+    was_seen: bool  # since the last look, a peer has had this node present; or it has no peers
+    is_in_touch: bool  # it has no peers, or one of them has its clock and loses nothing
 
 
 class Before(NamedTuple):
@@ -64,6 +67,10 @@ def violation(
         # A service with the floor 0 may pass from this host to another one meanwhile.
         has_restarted = any(it not in before.elsewhere for it in before.lacking(settling))
         is_early = len(settling) == len(views)
-        return NOT_WHILE_BROKEN if is_broken or has_restarted or is_early else None
-    old = [index for index, it in enumerate(views) if it.at < now - 3 * settle]
-    return HEALTHY_HOSTS_END if old and not before.lacking(views[old[-1] :]) else None
+        if is_broken or has_restarted or is_early:
+            return NOT_WHILE_BROKEN
+        return None if any(it.was_seen for it in views[-QUESTIONS_KEPT - 1 :]) else NOT_WHILE_UNSEEN
+    old = [index for index, it in enumerate(views) if it.at < now - 4 * settle]
+    recent = views[old[-1] :] if old else ()
+    is_healthy = recent and all(it.is_in_touch for it in recent) and not before.lacking(recent)
+    return HEALTHY_HOSTS_END if is_healthy else None

@@ -327,6 +327,11 @@ class World(Cluster):
         self.say("", f"cut {source} -> {target}")
         self.network.cut(source, target)
 
+    def close_firewall(self, name: str) -> None:
+        """Drop all connections to a host's agent, but not those that it makes."""
+        self.say(name, "can only call out")
+        self.network.unreachable.add(name)
+
     def clog(self, source: str, target: str) -> None:
         """Delay all messages in one direction until `unclog`."""
         self.say("", f"clogged {source} -> {target}")

@@ -46,7 +46,7 @@ def the_pace_is_ignored(patch):
 
 @mutants.caught_by(ends.test_a_healthy_host_settles)
 def no_turn_settles(patch):
-    rewrite(patch, turn_end.Progress, "has_settled", ">= seconds", ">= 0")
+    rewrite(patch, turn_end.Progress, "needs_question", ">= settle_seconds", ">= 0")
 
 
 @mutants.caught_by(
@@ -110,6 +110,66 @@ def any_instance_elsewhere_stands_in(patch):
 @mutants.caught_by(ends.test_a_further_job_awaits_what_the_first_one_did)
 def a_further_job_counts_anew(patch):
     rewrite(patch, turn_end, "awaited_by", "former or Awaited", "Awaited")
+
+
+@mutants.caught_by(ends.test_a_later_pause_of_the_node_does_not)
+def a_pause_of_the_node_counts(patch):
+    rewrite(patch, turn_end, "pauses_among", " if not it.selector.node", "")
+
+
+@mutants.caught_by(ends.test_a_host_that_only_calls_out_keeps_its_turn_until_it_is_reached)
+def no_peer_must_confirm(patch):
+    rewrite(patch, turn_end.Progress, "asked", "not peers", "True")
+
+
+@mutants.caught_by(ends.test_a_host_that_only_calls_out_keeps_its_turn_until_it_is_reached)
+def any_answer_confirms(patch):
+    rewrite(patch, turn_end.Progress, "answered", "answer.behind or ", "")
+
+
+@mutants.caught_by(ends.test_the_answer_to_another_question_confirms_nothing)
+def any_question_counts(patch):
+    rewrite(patch, turn_end.Progress, "answered", " or answer.number not in self.questions", "")
+
+
+@mutants.caught_by(ends.test_one_confirmation_does_not_end_the_turn_of_an_unseen_host)
+def an_unseen_host_does_not_settle_again(patch):
+    rewrite(patch, turn_end.Progress, "answered", "if self.is_unseen", "if False")
+
+
+@mutants.caught_by(ends.test_a_healthy_host_settles)
+def no_answer_confirms(patch):
+    rewrite(patch, turn_end.Progress, "answered", "may_end=True", "may_end=False")
+
+
+@mutants.caught_by(ends.test_a_single_host_needs_no_confirmation)
+def a_single_host_awaits_a_peer(patch):
+    rewrite(patch, turn_end.Progress, "asked", "not peers", "False")
+
+
+@mutants.caught_by(partial(ends.test_a_service_without_a_port_fails, "i2", None, True))
+def no_worker_is_awaited(patch):
+    rewrite(patch, turn_end, "is_awaited", "is_static and is_checked", "False")
+
+
+@mutants.caught_by(partial(ends.test_a_service_without_a_port_fails, "i0", None, False))
+def a_job_under_run_is_awaited(patch):
+    rewrite(patch, turn_end, "is_awaited", "is_static and ", "")
+
+
+@mutants.caught_by(partial(ends.test_a_service_without_a_port_fails, "i1", None, False))
+def a_static_job_is_awaited(patch):
+    rewrite(patch, turn_end, "is_awaited", " and is_checked", "")
+
+
+@mutants.caught_by(partial(ends.test_a_service_without_a_port_fails, "i2", 0, False))
+def a_worker_with_the_floor_0_is_awaited(patch):
+    rewrite(patch, turn_end, "is_awaited", "floor > 0", "True")
+
+
+@mutants.caught_by(partial(ends.test_a_service_without_a_port_fails, "i0", 1, True))
+def a_floor_lets_no_job_be_awaited(patch):
+    rewrite(patch, turn_end, "is_awaited", "floor > 0", "False")
 
 
 @pytest.mark.parametrize("name", mutants.params())

@@ -13,7 +13,8 @@ WEEK_MS = 7 * 86_400_000
 
 
 def findings(site, on="ops"):
-    return [it[2] for it in site[on].ask("examine")["diagnoses"] if it[0] == "traffic"]
+    found = site[on].ask("examine")["diagnoses"]
+    return [it[2] for it in found if it[0] in ("traffic", "turn")]
 
 
 def test_a_pause_that_leaves_a_service_empty(site):

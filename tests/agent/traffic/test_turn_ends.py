@@ -1,6 +1,7 @@
 """When a turn ends, with whole agents on virtual time. `h1` and `h2` each have one `api`."""
 
 import asyncio
+import itertools
 
 import pytest
 
@@ -15,6 +16,7 @@ pytestmark = [pytest.mark.thorough, pytest.mark.usefixtures("listening")]
 SETTLE_MS = 20_000
 SLOW = [Check.http("/health", "10m").packed()]
 NOT_BACK = ["this node's turn lasts until these services are back: api"]
+UNSEEN = ["this node's turn lasts until a peer can reach its agent"]
 
 
 @pytest.fixture
@@ -37,8 +39,131 @@ def test_a_turn_settles_without_a_boot(site):
 
     site.wait(19.0)
     assert turns(site) == ["h1"]
-    site.wait(3.0)
+    site.wait(4.0)
     assert turns(site) == []
+
+
+def behind_firewall(site, *nodes):
+    """From now on, only the agents of these nodes cannot be reached."""
+    site.hosts.network.unreachable = {site[it].endpoint for it in nodes}
+    site.hosts.network.update_links()
+
+
+@pytest.fixture
+def unseen(site):
+    """`h1` has ended its maintenance a minute ago, and can only call out."""
+    take(site, "h1", SETTLE_MS)
+    behind_firewall(site, "h1")
+    restart(site["h1"])
+    end_maintenance(site, "h1")
+    site.wait(60.0)
+    return site
+
+
+def test_a_host_that_no_peer_can_reach_keeps_its_turn(unseen):
+    assert (turns(unseen), findings(unseen, "h1")) == (["h1"], UNSEEN)
+
+    behind_firewall(unseen)
+    unseen.wait(30.0)
+
+    assert (turns(unseen), findings(unseen, "h1")) == ([], [])
+
+
+@pytest.mark.parametrize(
+    "peer", ["restarts", "is new", pytest.param("forgets it", marks=pytest.mark.release_only)]
+)
+def test_nor_does_it_end_when_a_peer_takes_it_for_alive_at_first(unseen, peer):
+    if peer == "restarts":
+        restart(unseen["h2"])
+    elif peer == "is new":
+        unseen.add("h3")
+    unseen.wait(3_700.0 if peer == "forgets it" else 60.0)
+
+    assert (turns(unseen), findings(unseen, "h1")[-1:]) == (["h1"], UNSEEN)
+
+
+def test_a_service_that_fails_while_its_host_is_unseen_holds_the_turn(unseen):
+    unseen["h1"].ask("deregister", id="1")
+    behind_firewall(unseen)
+    unseen.wait(60.0)
+
+    assert (turns(unseen), findings(unseen, "h1")) == (["h1"], NOT_BACK)
+
+
+@pytest.mark.parametrize("dead", [["h2"], ["h2", "ops"]])
+def test_dead_peers_hold_no_turn(site, dead):
+    take(site, "h1")
+    for node in dead:
+        site[node].kill()
+    end_maintenance(site, "h1")
+    site.wait(30.0)
+
+    assert turns(site, "h1") == []
+
+
+def test_each_side_of_a_partition_ends_its_turn(site):
+    site.add("h3")
+    site.wait(5.0)
+    sides = [[site[it].endpoint for it in side] for side in (("h1", "ops"), ("h2", "h3"))]
+    site.hosts.network.cuts = set(map(frozenset, itertools.product(*sides)))
+    site.hosts.network.update_links()
+    site.wait(30.0)
+    for node in ("h1", "h2"):
+        take(site, node, keep={"api": 0})
+        end_maintenance(site, node)
+    site.wait(3.0)
+
+    assert (turns(site, "ops"), turns(site, "h3")) == ([], [])
+
+
+@pytest.mark.parametrize("service", ["api", None])
+def test_a_pause_that_names_the_node_holds_its_turn_until_it_ends(site, service):
+    take(site, "h1")
+    site.change("pause", service, node="h1")
+    end_maintenance(site, "h1")
+    site.wait(30.0)
+    assert (turns(site), findings(site, "h1")) == (["h1"], NOT_BACK)
+
+    site.change("resume", service, node="h1")
+    site.wait(3.0)
+
+    assert turns(site) == []
+
+
+def test_a_host_that_was_paused_before_its_turn_ends_it(site):
+    site.change("pause", node="h1")
+    take(site, "h1")
+    end_maintenance(site, "h1")
+    site.wait(3.0)
+
+    assert turns(site) == []
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "check", "keep", "expected"),
+    [
+        (["static"], Check.http("http://127.0.0.1:81/", "1s"), {}, ["h1"]),
+        (["static"], Check.http("http://127.0.0.1:81/", "1s"), {"worker": 0}, []),
+        (["static"], Check.ttl("20s", initial="passing"), {}, []),
+        (["lease", 3_600_000], Check.http("http://127.0.0.1:81/", "1s"), {}, []),
+    ],
+    ids=["a static worker", "with the floor 0", "a static job", "not static"],
+)
+def test_a_failing_service_without_a_port(site, lifetime, check, keep, expected):
+    worker = {"id": "worker", "port": None, "lifetime": lifetime}
+    site.register("h1", "worker", checks=[check.packed()], **worker)
+    site.register("h2", "worker", **worker)
+    site.wait(3.0)
+    take(site, "h1", keep=keep)
+
+    site.hosts.http_state = "critical"
+    site.wait(30.0)
+    end_maintenance(site, "h1")
+    site.wait(30.0)
+
+    assert turns(site) == expected
+    site.hosts.http_state = "passing"
+    site.hosts.wait_until(lambda: not turns(site), 30.0)
 
 
 def test_a_server_that_dies_between_two_checks_holds_the_turn(slow, listening):
@@ -53,7 +178,7 @@ def test_a_server_that_dies_between_two_checks_holds_the_turn(slow, listening):
     listening.add(80)
     slow.wait(19.0)
     assert turns(slow) == ["h1"]
-    slow.wait(3.0)
+    slow.wait(4.0)
     assert turns(slow) == []
 
 

@@ -22,12 +22,14 @@ class Network:
         monkeypatch.setattr(dialling, "_dial_address", self.dial)
         self.cuts = set()  # frozensets of two endpoints; call `update_links` after a change
         self.cut_off = set()  # endpoints; it applies to the agents that start there
+        self.unreachable = set()  # endpoints whose agents can only call out
 
     async def dial(self, endpoint, *_):
         return DialOutcome.OPEN if str(endpoint) in self.listening else DialOutcome.REFUSED
 
     def is_cut(self, one, other):
-        return frozenset((one, other)) in self.cuts
+        """Return whether `one` cannot connect to `other`."""
+        return frozenset((one, other)) in self.cuts or other in self.unreachable
 
     def unplug(self, endpoint):
         """End all connections of an agent without a farewell, as a kill does."""
