@@ -9,7 +9,7 @@ import pytest
 from discoagent.aio import AsyncDisco
 from discoagent.doors import follower as module
 from discoagent.doors.follower import Follower
-from discoagent.model.instance import Event
+from discoagent.model.instance import Event, Member
 from tests.agent.harness import AgentProcess, Cluster, scratch_directory, start_agent
 from tests.doors.door import HttpDoor
 from tests.waiting import DEADLINE, until, wait_until
@@ -191,3 +191,24 @@ def test_the_instances_of_a_node() -> None:
         with cluster["b"].raw() as raw:
             raw.register("web", port=1, lifetime=["static"])
         follow(cluster["a"].socket, scenario)
+
+
+def test_a_death_changes_only_its_own_member(monkeypatch):
+    follower = Follower(None, max_stale=300)
+    follower._synced = True
+    nodes = [Member(f"n{it}", 1, "", "alive", 2, 0, 0, "") for it in range(5)]
+    follower._take_members(nodes)
+    monkeypatch.delattr(Follower, "_take_members")  # its work grows with the cluster
+
+    for unknown in ("a", "n25", "z"):
+        follower._take_death(unknown)
+    assert follower.members is nodes
+
+    index = follower.index
+    follower._take_death("n3")
+    assert [it.state for it in follower.members] == ["alive"] * 3 + ["down", "alive"]
+    assert ({it.state for it in nodes}, follower.index > index) == ({"alive"}, True)
+
+    members, index = follower.members, follower.index
+    follower._take_death("n3")  # for its next instance
+    assert (follower.members is members, follower.index) == (True, index)
