@@ -80,11 +80,11 @@ class Engine(ExitStack):
         """Run the engine's client, and return its output."""
         return self.execute(*self.client, *words, check=check)
 
-    def run(self, name, *options):
+    def run(self, name, *options, command=SERVER):
         """Start a web server on port 80 of a container; return its pid."""
         # Its control group is below ours, so that our limits hold for it.
         own = ["-d", "--pull=never", "--cgroup-parent=.", *self.run_options, "--name", name]
-        self._ids.append(self("run", *own, *options, IMAGE, *SERVER))
+        self._ids.append(self("run", *own, *options, IMAGE, *command))
         return self.pid(name)
 
     def pid(self, name):

@@ -34,6 +34,11 @@ class Host(Beside):
         door = DoorInside(*at, module=QUICK, environ={"DISCO_TEST_ROUND_SECONDS": "0.3"})
         return self.enter_context(door).ready()
 
+    def begin_maintenance(self, name):
+        """Ask from the engine's namespaces, where this is root."""
+        code = f"from discoagent import Disco; Disco({self.a.socket!r}).maint({name!r})"
+        self.engine.execute(sys.executable, "-c", code)
+
     def shows(self, **states):
         until(lambda: {it.id: it.state for it in self.b.list()} == states, f"{states}")
         return {it.id: it for it in self.b.list()}
@@ -190,6 +195,47 @@ def test_ports_and_labels(engine, host):
     else:  # podman forgets the `-p`
         found = host.shows(**{"random-80": "passing", "host": "passing"})["host"]
     assert found.tags == ("a,b", "c")
+
+
+@pytest.mark.release_only
+def test_a_container_that_drops_root_keeps_its_maintenance(engine, host):
+    """It has dropped root when the door first sees it, but not yet after its restart."""
+    (gate := host.directory / "gate").mkdir(mode=0o755)
+    (passwd := host.directory / "passwd").write_text("app:x:4243:4243::/:/bin/sh\n")
+    script = (
+        "until test -e /gate/open; do /bin/busybox sleep 0.1; done; "
+        "exec /bin/busybox start-stop-daemon -S -c 4243:4243 -p /none -x /bin/busybox -- sleep 600"
+    )
+    mounts = "-v", f"{gate}:/gate", "-v", f"{passwd}:/etc/passwd"
+    (gate / "open").touch()
+    pid = engine.run("box", *WEB, *mounts, command=("/bin/sh", "-c", script))
+    until(lambda: engine.execute("stat", "-c", "%u", f"/proc/{pid}") == "4243", "its new user")
+    host.door()
+    host.shows(box="passing")
+    host.begin_maintenance("web/box")
+
+    (gate / "open").unlink()
+    engine("restart", "-t", "0", "box")
+    pid = engine.pid("box")
+    until(lambda: [it.lifetime.pid for it in host.b.list()] == [pid], "the new process")
+    assert host.shows(box="maint")["box"].owner.uid == 0
+
+
+@pytest.mark.release_only
+def test_a_container_without_a_network_has_no_instance(engine, host):
+    network = "bridge" if isinstance(engine, docker.Docker) else "podman"
+    engine.run("box", *WEB, "--network", network, "-p", "8080:80")
+    engine.run("worker", *WEB, "--network", "none")
+    door = host.door()
+    host.shows(**{"box-80": "passing", "worker": "passing"})
+    host.begin_maintenance("web/box-80")
+
+    engine("network", "disconnect", network, "box")
+    host.shows(worker="passing")
+    door.line("container box: the engine has published none of its ports")
+
+    engine("network", "connect", network, "box")
+    host.shows(**{"box-80": "maint", "worker": "passing"})
 
 
 def test_the_search_for_the_engine(with_podman):

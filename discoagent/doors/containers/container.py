@@ -41,12 +41,13 @@ class Summary(NamedTuple):
     status: str
     health: str
     ports: frozenset[tuple[object, ...]]
+    has_network: bool
 
     @classmethod
     def of(cls, row: JsonView, health: str) -> Self:
         """Read a row of `/containers/json`."""
         ports = frozenset(tuple(it.values()) for it in row.get("Ports") or ())
-        return cls(tuple(row.get("Names") or ()), row["State"], health, ports)
+        return cls(tuple(row.get("Names") or ()), row["State"], health, ports, _has_network(row))
 
 
 class Container(NamedTuple):
@@ -55,6 +56,7 @@ class Container(NamedTuple):
     `started` is in seconds since the epoch. `health` is "" without a HEALTHCHECK. `settings` are
     the labels and variables that begin with PREFIX, without it and in upper case. `requested` are
     the inner ports of `-p`, and `exposed` also those of EXPOSE, each with its protocol.
+    `asks_for_ports`: by `-p`, or by `-P` with EXPOSE.
     """
 
     id: str
@@ -69,6 +71,7 @@ class Container(NamedTuple):
     requested: Mapping[int, str]
     exposed: Mapping[int, str]
     is_one_off: bool
+    asks_for_ports: bool
 
     @classmethod
     def of(cls, answer: JsonView, *, is_podman: bool = False) -> Self:
@@ -79,6 +82,8 @@ class Container(NamedTuple):
         labels, host = config.get("Labels") or {}, answer.get("HostConfig") or {}
         given = (*variables, *labels.items())  # a label wins
         ports = (answer.get("NetworkSettings") or {}).get("Ports") or {}
+        if is_podman and host.get("NetworkMode") == "bridge" and not _has_network(answer):
+            ports = {}  # it still lists them after `podman network disconnect`
         started = state.get("StartedAt")
         return cls(
             id=answer["Id"],
@@ -102,6 +107,10 @@ class Container(NamedTuple):
             requested=_protocols(host.get("PortBindings") or ()),
             exposed=_protocols(config.get("ExposedPorts") or ()),
             is_one_off=labels.get(ONE_OFF) == "True",
+            asks_for_ports=bool(
+                host.get("PortBindings")
+                or (host.get("PublishAllPorts") and config.get("ExposedPorts"))
+            ),
         )
 
     @property
@@ -115,6 +124,10 @@ class Container(NamedTuple):
         if self.status != RUNNING or self.health == UNHEALTHY:
             return CRITICAL
         return PENDING if self.health == STARTING else PASSING
+
+
+def _has_network(container: JsonView) -> bool:
+    return bool((container.get("NetworkSettings") or {}).get("Networks"))
 
 
 def _protocols(ports: Iterable[str]) -> dict[int, str]:

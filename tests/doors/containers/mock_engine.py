@@ -35,7 +35,10 @@ def inspection(name="box", labels=None, *, env=None, ports=None, health=None, ne
             "NetworkMode": network,
             "PortBindings": {inner: outer for inner, outer in published.items() if outer},
         },
-        "NetworkSettings": {"Ports": published if published and network != "host" else None},
+        "NetworkSettings": {
+            "Ports": published if published and network != "host" else None,
+            "Networks": {network: {}},
+        },
     }
 
 
