@@ -25,6 +25,8 @@ if __name__ == "__main__":
         follower.RESTART_SECONDS_MAX = float(seconds)
         # An agent that has just started may be slow to answer.
         program.AsyncDisco = broadcasts.AsyncDisco = partial(AsyncDisco, timeout=DEADLINE)
+    if seconds := os.environ.get("TIMEOUT_SECONDS"):
+        program.AsyncDisco = partial(AsyncDisco, timeout=float(seconds))
     if "WITHOUT_SOCK_DIAG" in os.environ:
         registrations.uid_of_peer = lambda *_: None
     become_the_door()
