@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from discoagent.cli import views
-from discoagent.cli.commands.render.shell import killed_with_children
+from discoagent.cli.shell import killed_with_children
 from discoagent.client import Disco
 from discoagent.errors import DiscoError, NoInstance, shorten
 from discoagent.model.results import ForgetResult
