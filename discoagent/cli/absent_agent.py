@@ -17,13 +17,16 @@ ABSENT = (AgentUnavailable, TimeoutExpired)
 RETRY_SECONDS = 0.25
 
 
-def wait_for(ask: Callable[[], object], report: Callable[[str], None]) -> None:
-    """Ask the agent until it answers; report once that it does not."""
+def wait_for[T](ask: Callable[[], T], report: Callable[[str], None]) -> T:
+    """Ask the agent until it answers, and return the answer; report once that it does not."""
     try:
-        ask()
+        return ask()
     except ABSENT as error:
         report(f"waiting for the agent: {error.message}")
-        _retry(ask, lambda: True)
+    while True:
+        time.sleep(RETRY_SECONDS)
+        with suppress(*ABSENT):
+            return ask()
 
 
 def go_on_in_background(
@@ -45,13 +48,9 @@ def go_on_in_background(
     with open(os.devnull, "r+b") as nothing:
         os.dup2(nothing.fileno(), sys.stdin.fileno())
         os.dup2(nothing.fileno(), sys.stdout.fileno())
-    _retry(ask, lambda: start_of(pid) == started)
-
-
-def _retry(ask: Callable[[], object], is_wanted: Callable[[], bool]) -> None:
     while True:
         time.sleep(RETRY_SECONDS)
-        if not is_wanted():
+        if start_of(pid) != started:
             return
         with suppress(*ABSENT):
             ask()

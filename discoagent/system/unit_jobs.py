@@ -16,21 +16,26 @@ class SystemctlTimeoutError(SystemctlError):
 
 
 class UnitState(NamedTuple):
-    """`sub_state`: such as `running` or `failed`. `main_pid` is 0 without a main process."""
+    """`sub_state`: such as `running` or `failed`. `main_pid` is 0 without a main process.
+
+    `status` is the line that the unit's program has last sent to systemd.
+    """
 
     sub_state: str
     main_pid: int
     has_job: bool
+    status: str = ""
 
 
 def states(units: Sequence[str]) -> dict[str, UnitState]:
     """Return the state of each unit, by one call."""
-    shown = _systemctl("show", "--property=SubState,MainPID,Job", "--", *units)
+    shown = _systemctl("show", "--property=SubState,MainPID,Job,StatusText", "--", *units)
     found = {}
     for unit, block in zip(units, shown.split("\n\n"), strict=False):
         values = dict(line.split("=", 1) for line in block.splitlines())
         pid = int(values.get("MainPID", 0))
-        found[unit] = UnitState(values.get("SubState", ""), pid, bool(values.get("Job")))
+        state, status = values.get("SubState", ""), values.get("StatusText", "")
+        found[unit] = UnitState(state, pid, bool(values.get("Job")), status)
     if len(found) < len(set(units)):
         raise SystemctlError("systemctl show has left out a unit")
     return found

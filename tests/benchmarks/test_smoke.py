@@ -26,6 +26,7 @@ from tests.benchmarks import (
     mesh,
     overload,
     peers,
+    proxy,
     scale,
     soak,
     stalls,
@@ -51,6 +52,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "lifetimes": (
         partial(lifetimes.main, rounds=1, deaths=1, resident=50),
         ["a registered process", "the child of `run`", "the wrapper of `run`", "50 entries"],
+    ),
+    "proxy": (
+        partial(proxy.main, sizes=((2, 3),), changes=1, interval=0.1, calls=5),
+        ["proxy: a change"],
     ),
     "balancing": (
         partial(balancing.main, calls=4, sicknesses=("503",)),

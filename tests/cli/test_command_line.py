@@ -26,6 +26,7 @@ PROMISED = {
     *("renew", "maint", "drain", "presence", "track", "retrack", "untrack", "watch", "wait"),
     *("members", "join", "leave", "forget", "status", "ping", "converged", "why", "history", "at"),
     *("monitor", "log-level", "metrics", "reload", "doctor", "bundle", "keygen", "keys", "render"),
+    "proxy",
     *(
         "dashboard",
         "sd",

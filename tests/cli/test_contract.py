@@ -25,6 +25,7 @@ WITHOUT_JSON = {
     "completion": "a script for a shell",
     "dev": "what a shell reads, then events as of watch",
     "render": "a file",
+    "proxy": "a file",
     "run": "what its command prints",
     "sd": "the format of Prometheus",
     "turn": "what its command prints",

@@ -13,6 +13,7 @@ HERE = Path(__file__).parent
 # These begin, so that no worker ends alone with one of them.
 LONGEST = (
     "test_service_routine.py",
+    "test_service_by_name.py",
     "test_service_package_upgrades.py",
     "test_service_package.py",
     "test_service_healthy.py",

@@ -105,9 +105,11 @@ def add_dnf(host):
 
 
 @contextlib.contextmanager
-def packaged_host(packages, lab, number=1):
+def packaged_host(packages, lab, number=1, binds=()):
     """Boot a host of a lab without discoagent; CLONES has the packages."""
-    with Documented({}, binds=[f"{packages}:{CLONES}"], within=lab.command(number, [])) as host:
+    with Documented(
+        {}, binds=[f"{packages}:{CLONES}", *binds], within=lab.command(number, [])
+    ) as host:
         host.do(AS_A_SERVER)
         yield host
 

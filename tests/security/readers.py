@@ -261,6 +261,7 @@ OTHER_COMMANDS = {
     *("track", "retrack", "untrack", "broadcast", "join", "leave", "forget", "turn"),
     *("keygen", "init", "install-units", "uninstall-units", "dev", "sim", "manual", "schema"),
     "completion",
+    "proxy",  # it only watches, as `render` does, and writes names, addresses and weights
 }
 _TEMPLATE = '{% for name in ["web", "filed"] %}{{ service(name, all=true) }}{% endfor %}'
 

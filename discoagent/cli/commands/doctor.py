@@ -16,6 +16,7 @@ from discoagent.api.socket_path import (
 )
 from discoagent.cli import output, programs
 from discoagent.cli.command import GlobalOptions, subcommand
+from discoagent.cli.commands.proxy.diagnosis import examine_proxy
 from discoagent.cli.unlisted_units import examine_units
 from discoagent.cli.views import Column, TableView, plain
 from discoagent.client._sync.client import Disco
@@ -82,7 +83,7 @@ def _examined(options: GlobalOptions, *, is_of_unit: bool) -> list[Diagnosis]:
         except DiscoError as error:
             advice = "see `systemctl status discoagent`, and its log: `journalctl -u discoagent`"
             return [Diagnosis("agent", "problem", error.message, advice)]
-        return [*found, *examine_units(disco)] if is_of_unit else found
+        return [*found, *examine_units(disco), *examine_proxy()] if is_of_unit else found
 
 
 def _check_units() -> Verdict:

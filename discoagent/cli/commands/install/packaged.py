@@ -76,6 +76,9 @@ def _stays(place: Path, root: Path) -> bool:
         return False
     with output_files.explained(place, "read"):
         lines = place.read_text(encoding="utf-8", errors="replace").splitlines()
+    if place.name in files.COMPANIONS:  # it names no program of ours, by which to tell pip's copy
+        (shipped,) = (it for it in files.shipped() if it.name == place.name)
+        return lines != shipped.read_text(encoding="utf-8").splitlines()
     starts = [line for line in lines if line.startswith("ExecStart=")]
     return not lines or any(f"{PROGRAMS}/disco" in line for line in starts)
 
@@ -94,4 +97,5 @@ def _redirections(root: Path) -> Iterator[InstallStep]:
 
 
 def _program_names() -> list[str]:
-    return ["discoctl", AGENT, *(f"{AGENT}-{door}" for door in files.shipped_doors())]
+    doors = (it for it in files.shipped_doors() if it != "proxy")  # that unit runs discoctl
+    return ["discoctl", AGENT, *(f"{AGENT}-{door}" for door in doors)]

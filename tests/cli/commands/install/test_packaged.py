@@ -102,7 +102,7 @@ def test_a_full_copy_of_each_unit_of_the_package_stays(host):
     """`systemctl edit --full` makes such a copy."""
     for unit in (it for it in installation.shipped() if it.suffix == ".service"):
         text = unit.read_text(encoding="utf-8").replace(installation.PROGRAMS, "/usr/bin/")
-        host.write(f"{UNITS}/{unit.name}", text)
+        host.write(f"{UNITS}/{unit.name}", f"{text}# edited\n")
     before = host.files()
 
     host.install_units()

@@ -66,6 +66,7 @@ def test_all_files_are_installed(ask: Ask, tmp_path: Path, monkeypatch: pytest.M
     }
     assert set(found) >= {str(UNIT), "etc/sysusers.d/discoagent.conf"}
     doors = {str(ETC / f"discoagent-{door}.service") for door in installation.shipped_doors()}
+    doors.add(str(ETC / "haproxy-discoagent.service"))
     services = {str(ETC / path.name) for path in UNITS.glob("*.service")} - doors
     assert services == {name for name in found if name.endswith(".service")}
     assert not any(name.startswith(str(DROP_INS)) for name in found)
@@ -113,7 +114,9 @@ def test_a_door_is_installed_if_it_is_named(
     assert "discoagent-dns" in (tmp_path / door).read_text()
     ask("uninstall-units", "--root", tmp_path)
     assert set(tree(tmp_path)) == {str(CONFIG)}
-    assert "use one of containers, dns, http, xds" in ask("install-units", "--door", "tcp").err
+    assert (
+        "use one of containers, dns, http, proxy, xds" in ask("install-units", "--door", "tcp").err
+    )
 
 
 def test_the_units_have_the_programs_paths(
