@@ -70,7 +70,7 @@ def violation(
         if is_broken or has_restarted or is_early:
             return NOT_WHILE_BROKEN
         return None if any(it.was_seen for it in views[-QUESTIONS_KEPT - 1 :]) else NOT_WHILE_UNSEEN
-    old = [index for index, it in enumerate(views) if it.at < now - 4 * settle]
+    old = [index for index, it in enumerate(views) if it.at < now - 3 * settle]
     recent = views[old[-1] :] if old else ()
     is_healthy = recent and all(it.is_in_touch for it in recent) and not before.lacking(recent)
     return HEALTHY_HOSTS_END if is_healthy else None

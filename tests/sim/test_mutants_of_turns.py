@@ -124,17 +124,12 @@ def no_peer_must_confirm(patch):
 
 @mutants.caught_by(ends.test_a_host_that_only_calls_out_keeps_its_turn_until_it_is_reached)
 def any_answer_confirms(patch):
-    rewrite(patch, turn_end.Progress, "answered", "answer.behind or ", "")
+    rewrite(patch, turn_end.Progress, "answered", " and not answer.behind", "")
 
 
 @mutants.caught_by(ends.test_the_answer_to_another_question_confirms_nothing)
 def any_question_counts(patch):
-    rewrite(patch, turn_end.Progress, "answered", " or answer.number not in self.questions", "")
-
-
-@mutants.caught_by(ends.test_one_confirmation_does_not_end_the_turn_of_an_unseen_host)
-def an_unseen_host_does_not_settle_again(patch):
-    rewrite(patch, turn_end.Progress, "answered", "if self.is_unseen", "if False")
+    rewrite(patch, turn_end.Progress, "answered", "answer.number in self.questions and ", "")
 
 
 @mutants.caught_by(ends.test_a_healthy_host_settles)

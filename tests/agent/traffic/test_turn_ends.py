@@ -64,7 +64,7 @@ def test_a_host_that_no_peer_can_reach_keeps_its_turn(unseen):
     assert (turns(unseen), findings(unseen, "h1")) == (["h1"], UNSEEN)
 
     behind_firewall(unseen)
-    unseen.wait(30.0)
+    unseen.wait(10.0)
 
     assert (turns(unseen), findings(unseen, "h1")) == ([], [])
 
