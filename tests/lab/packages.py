@@ -79,15 +79,28 @@ def _build(directory):
     directory.chmod(0o755)
 
 
-def add_debian_packages(host, *names):
-    """Install packages of the machine's index in a host, which has no index."""
-    archives = Path(tempfile.mkdtemp())
+def download(archives, *names):
+    """Put packages into a directory, with the dependencies that the machine lacks."""
     fetch = ["apt-get", "install", "-qq", "--download-only", "--reinstall", *names]
     fetch += ["--no-install-recommends", f"-oDir::Cache::archives={archives}"]
     fetch.append("-oDebug::NoLocking=1")  # other tests may be downloading, too
-    (archives / "partial").mkdir()
+    (archives / "partial").mkdir(parents=True)
     subprocess.run(fetch, check=True, env=environment_with_index())
-    shutil.move(archives, host.path("/run/archives"))
+    return archives
+
+
+def unpack_in(host, archives):
+    """Lay the files of downloaded packages over a host's root, and run none of their scripts."""
+    for package in archives.glob("*.deb"):
+        files = subprocess.check_output(["dpkg-deb", "--fsys-tarfile", package])
+        tar = host.command("tar", "-xC/", "--keep-directory-symlink")
+        subprocess.run(tar, input=files, check=True)
+    host.check("systemctl", "daemon-reload")
+
+
+def add_debian_packages(host, *names):
+    """Install packages of the machine's index in a host, which has no index."""
+    shutil.move(download(Path(tempfile.mkdtemp()), *names), host.path("/run/archives"))
     install = "dpkg --install --force-confmiss --force-unsafe-io /run/archives/*.deb"
     host.do(f"DEBIAN_FRONTEND=noninteractive {install}; rm -r /run/archives")
 

@@ -1,6 +1,6 @@
 """A group that follows the page "Autoscaling", behind nginx and under POSTs without retries.
 
-`Cloud` starts and terminates the hosts. The proxy is a member outside the group, and no seed.
+The proxy and one more host are members outside the cloud.
 """
 
 import http.client
@@ -8,16 +8,15 @@ import json
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 
 from discoagent.model.cluster_key import ClusterKey
 from tests.examples.alert_rules import RULES, STEP, evaluate, expectation, series
-from tests.house.project import ROOT
-from tests.lab.documented import ENVIRONMENT, block
-from tests.lab.installed import BIN, installed, program
-from tests.lab.netlab import NetLab
+from tests.lab.cloud import EXISTING, IMAGE, PAGE, USER_DATA, name, new_cloud, shell
+from tests.lab.documented import block
+from tests.lab.installed import BIN, installed
 from tests.lab.test_alerts import AGENTS, CLUSTER, scrape
 from tests.lab.test_service_proxies import (
     PORTS,
@@ -27,103 +26,27 @@ from tests.lab.test_service_proxies import (
     requesting,
 )
 from tests.lab.waiting import DEADLINE, until, watched
-from tests.manual.documents import MANUAL
 
-PAGE = MANUAL / "autoscaling.md"
+pytestmark = [pytest.mark.lab, pytest.mark.release_only, pytest.mark.timeout(1200)]
+
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
-PROXY, HOSTS = 1, 7
+KEY_FILE = "/etc/discoagent/cluster.key"
+PROXY, OTHER, HOSTS = 1, 8, 8
 TIMER_SECONDS = 60  # at most, until a host is down and the page's timer has run
 HELD_SCRAPES = 80  # the last one is repeated beyond the longest `for` that needs no fault
-SERVER = """
-import http.server, pathlib
-NAME = pathlib.Path("/srv/instance_id").read_bytes()
-class Handler(http.server.BaseHTTPRequestHandler):
-    def do_POST(self):
-        self.rfile.read(int(self.headers["Content-Length"]))
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(NAME)
-    def log_message(self, *_):
-        pass
-http.server.ThreadingHTTPServer(("", 8080), Handler).serve_forever()
-"""
-WEB = (ROOT / "examples/systemd/web.service").read_text(encoding="utf-8")
-IMAGE = dict(re.findall(r"(?ms)^```\w+\n# (/etc/\S+)\n(.*?)^```", PAGE.read_text("utf-8"))) | {
-    # Without a drain of its own, so that only the page's unit protects the requests.
-    "/etc/systemd/system/web.service": WEB.replace(" --drain 2s", "").replace(
-        "python3 -m http.server 8080", "/srv/server"
-    ),
-    "/srv/server": program(SERVER),
-    "/usr/local/bin/cloud-init": "#!/bin/sh\ncat /srv/$2\n",
-    "/usr/local/bin/fetch-cluster-key": "#!/bin/sh\ncat /srv/secret\n",
-    "/usr/local/bin/list-hosts": "#!/bin/sh\ncat /srv/addresses\n",
-    "/usr/local/bin/list-instances": "#!/bin/sh\ncat /srv/instances\n",
-    "/usr/local/bin/patch": "#!/bin/sh\nuntil [ -e /run/go ]; do sleep 1; done; touch /srv/done\n",
-}
 
 
-def name(number):
-    return f"i-{number:04x}"
+def states(host):
+    return {it["node"]: it["state"] for it in host.told("members")}
 
 
-def shell(host, script):
-    return host.run(*ENVIRONMENT, "sh", "-ec", script, timeout=3 * DEADLINE)
+def knows_only_running_hosts(cloud):
+    return all(states(it).keys() == cloud.names() for it in cloud.hosts.values())
 
 
-class Cloud:
-    """`hosts` are those that exist, by number. `monitored` have passed their gate."""
-
-    def __init__(self, lab, stack):
-        self._lab, self._stack = lab, stack
-        self.hosts, self.monitored, self.secret = {}, set(), OLD.to_text()
-
-    def launch(self, *numbers):
-        for number in numbers:
-            within = self._lab.command(number, [])
-            host = self._stack.enter_context(installed(tree=IMAGE, within=within))
-            assert shell(host, block(PAGE, "Build the image")).returncode == 0
-            host.reboot()
-            host.write("/srv/instance_id", name(number))
-            host.write("/srv/secret", self.secret)
-            self.hosts[number] = host
-        self._publish()
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(self._run_user_data, numbers))
-
-    def _run_user_data(self, number):
-        script = block(PAGE, "Start a host")
-        if number == PROXY:  # it has no `web`
-            script = re.sub(r"discoctl wait .* && | web$", "", script, flags=re.MULTILINE)
-        done = shell(self.hosts[number], script)
-        assert done.returncode == 0, done.stderr
-        self.hosts[number].check("systemctl", "start", "discoagent-http")
-        self.monitored.add(number)
-
-    def terminate(self, number, *, has_power=True):
-        self.monitored.remove(number)
-        host = self.hosts.pop(number)
-        if not has_power:
-            self._lab.link(number, up=False)
-        host.halt()
-        self._publish()
-
-    def _publish(self):
-        addresses = [self._lab.ipv4(it) for it in self.hosts if it != PROXY]
-        for host in self.hosts.values():
-            for file, words in (("addresses", addresses), ("instances", map(name, self.hosts))):
-                host.write("/srv/new", "\n".join(words))
-                host.path("/srv/new").replace(host.path(f"/srv/{file}"))
-
-    def names(self):
-        return set(map(name, self.hosts))
-
-    def knows_only_existing_hosts(self):
-        views = (it.told("members") for it in self.hosts.values())
-        return all({it["node"] for it in view} == self.names() for view in views)
-
-    def complaints(self):
-        reports = (host.ctl("doctor", "-o", "json").stdout for host in self.hosts.values())
-        return [it for report in reports for it in json.loads(report) if it["state"] != "ok"]
+def complaints(cloud):
+    reports = (host.ctl("doctor", "-o", "json").stdout for host in cloud.hosts.values())
+    return [it for report in reports for it in json.loads(report) if it["state"] != "ok"]
 
 
 def post():
@@ -188,69 +111,139 @@ def start_rollout(cloud, numbers):
     return first
 
 
-@pytest.mark.lab
-@pytest.mark.release_only
-@pytest.mark.timeout(1200)
+def begin_rotation(cloud, host):
+    """Store both keys; return the page's three commands, for this host."""
+    host.write("/srv/new.key", NEW.to_text())
+    host.write("/srv/stored.key", OLD.to_text().rstrip())
+    append = block(PAGE, "Keep the template valid").splitlines()[-1]
+    assert shell(host, f"cd /srv; {append}").returncode == 0
+    cloud.store("secret", host.path("/srv/stored.key").read_text())
+    rotation = block(PAGE, "Keep the template valid", 1).replace("new.key", "/srv/new.key")
+    return rotation.replace("NEW", NEW.fingerprint).replace("OLD", OLD.fingerprint).splitlines()
+
+
+def end_rotation(cloud):
+    cloud.store("secret", NEW.to_text())
+    for host in cloud.hosts.values():
+        host.write(KEY_FILE, NEW.to_text())
+        host.check(f"{BIN}/discoctl", "reload")
+
+
+def terminate_in_its_turn(cloud, number):
+    """Cut a host's power. It keeps its turn for as long as the listing has terminated hosts."""
+    proxy = cloud.hosts[PROXY]
+    cloud.store("listed-states", f"{EXISTING},terminated")
+    cloud.terminate(number, has_power=False)
+    until(lambda: states(proxy)[name(number)] == "down", "the host to be down")
+    proxy.check("systemctl", "start", "forget.service")
+    assert proxy.turns() == {name(number)}
+    cloud.store("listed-states", EXISTING)
+
+
+def is_verified(host, number):
+    verify = block(PAGE, "Forget terminated hosts")
+    return shell(host, verify.replace("ID", name(number))).returncode == 0
+
+
 def test_a_group_replaces_its_hosts_and_its_key_without_an_operator(tmp_path):
-    with NetLab(HOSTS) as lab, ExitStack() as stack:
-        cloud = Cloud(lab, stack)
-        cloud.launch(2, 3, 4)
-        cloud.launch(PROXY)
-        proxy = cloud.hosts[PROXY]
+    with new_cloud(HOSTS, tmp_path, OLD) as cloud:
+        lab = cloud.lab
+        for number in (2, 3, 4):
+            cloud.launch(number)
+        cloud.admit(2, 3, 4)
+        proxy = cloud.add_outside(PROXY)
+        cloud.add_outside(OTHER)
         proxy.check("systemctl", "start", "nginx")
         by_unit(proxy, guide_block("nginx", "jinja").replace("error timeout;", "off;"))
 
-        def wait_for_shares(answers, nodes):
-            until(lambda: has_even_shares(answers, nodes - {name(PROXY)}), f"nginx to use {nodes}")
+        def wait_for_shares(answers, numbers):
+            nodes = set(map(name, numbers))
+            until(lambda: has_even_shares(answers, nodes), f"nginx to use {nodes}")
 
         with requesting(lab, post) as answers:
-            wait_for_shares(answers, cloud.names())
+            wait_for_shares(answers, cloud.servers())
         with requesting(lab, post) as answers, prometheus(lab, cloud) as scrapes:
-            proxy.write("/srv/new.key", NEW.to_text())
-            proxy.write("/srv/stored.key", OLD.to_text().rstrip())
-            append = block(PAGE, "Keep the template valid").splitlines()[-1]
-            assert shell(proxy, f"cd /srv; {append}").returncode == 0
-            cloud.secret = proxy.path("/srv/stored.key").read_text()
-            rotation = block(PAGE, "Keep the template valid", 1).replace("new.key", "/srv/new.key")
-            rotation = rotation.replace("NEW", NEW.fingerprint).replace("OLD", OLD.fingerprint)
-            install, use, remove = rotation.splitlines()
-
+            rotation = begin_rotation(cloud, proxy)
             killed = start_rollout(cloud, (2, 3, 4))
-            wait_for_shares(answers, cloud.names() - {name(killed)})
-            cloud.terminate(killed, has_power=False)
-            for line in (install, use, remove):
+            wait_for_shares(answers, cloud.servers() - {killed})
+            terminate_in_its_turn(cloud, killed)
+            for line in rotation:
                 assert watched(lambda it=line: not shell(proxy, it).returncode, 2 * TIMER_SECONDS)
-            cloud.launch(5)  # with the removed key first
+            public = cloud.launch(5, is_public=True)  # with the removed key first
+            cloud.admit(5)
+            assert public.told("status")["advertise"] == f"{lab.ipv4(5)}:7800"
 
             for number in {2, 3, 4} - {killed}:
                 assert watched(cloud.hosts[number].path("/srv/done").exists, 3 * TIMER_SECONDS)
             until(lambda: not proxy.turns(), "the end of the rollout")
 
-            cloud.secret = NEW.to_text()
-            proxy.write("/etc/discoagent/cluster.key", NEW.to_text())
-            proxy.check(f"{BIN}/discoctl", "reload")
-            cloud.launch(6, 7)
-            for number in sorted(cloud.hosts.keys() - {PROXY, 6, 7}):
+            end_rotation(cloud)
+            proxy.check(f"{BIN}/discoctl", "traffic", "pause", "--node", name(5))
+            cloud.launch(6)
+            cloud.admit(6)
+            for number in sorted(cloud.servers() - {6}):
                 cloud.terminate(number)
-            assert watched(cloud.knows_only_existing_hosts, 2 * TIMER_SECONDS)
-            wait_for_shares(answers, cloud.names())
-            assert watched(lambda: not cloud.complaints(), 3 * TIMER_SECONDS), cloud.complaints()
-            verify = block(PAGE, "Forget terminated hosts")
-            assert shell(proxy, verify.replace("ID", name(6))).returncode == 0
-            assert shell(proxy, verify.replace("ID", name(killed))).returncode == 1
-
+            assert watched(lambda: knows_only_running_hosts(cloud), 2 * TIMER_SECONDS)
+            assert [it["node"] for it in proxy.told("traffic", "list")["rules"]] == [name(5)]
+            wait_for_shares(answers, cloud.servers())
+            assert watched(lambda: not complaints(cloud), 3 * TIMER_SECONDS), complaints(cloud)
+            assert (is_verified(proxy, 6), is_verified(proxy, killed)) == (True, False)
         assert [it for it in answers if not re.fullmatch(r"i-\w{4}", it)] == []
+
+        cloud.terminate(6)  # the group returns from zero
+        cloud.launch(7)
+        cloud.admit(7)
+        for number in (PROXY, OTHER):
+            assert [it["node"] for it in cloud.hosts[number].told("list", "web")] == [name(7)]
     assert_no_alert(scrapes, tmp_path)
 
 
-@pytest.mark.lab
-@pytest.mark.release_only
-@pytest.mark.timeout(300)
+def test_a_stopped_host_misses_a_rotation_and_fetches_the_key_at_its_boot(tmp_path):
+    with new_cloud(3, tmp_path, OLD) as cloud:
+        staying, stopped = cloud.launch(1), cloud.launch(2)
+        cloud.admit(1, 2)
+        cloud.stop(2)
+        newer = cloud.launch(3)
+        cloud.admit(3)
+        staying.check("systemctl", "start", "forget.service")
+        assert (states(staying)[name(2)], is_verified(staying, 2)) == ("left", True)
+
+        install, use, remove = begin_rotation(cloud, staying)
+        assert [shell(staying, it).returncode for it in (install, use, remove)] == [0, 0, 5]
+        staying.reboot()
+        cloud.admit(1)
+        assert shell(newer, remove).returncode == 0  # it has never known the stopped host
+        end_rotation(cloud)
+        cloud.start(2)
+
+        cloud.admit(2)
+        until(lambda: states(stopped) == dict.fromkeys(cloud.names(), "alive"), "all to be alive")
+        assert watched(lambda: not complaints(cloud), DEADLINE), complaints(cloud)
+
+        key = stopped.path(KEY_FILE).read_text()
+        for fetch in ("echo half; exit 1", "true"):
+            stopped.write("/usr/local/bin/fetch-cluster-key", f"#!/bin/sh\n{fetch}\n")
+            stopped.reboot()
+            assert (cloud.passes_gate(2), stopped.path(KEY_FILE).read_text()) == (False, key)
+            stopped.check(f"{BIN}/discoctl", "converged", "--wait", "1m")
+
+
+def test_a_host_whose_service_is_unusable_does_not_report_ready(tmp_path):
+    with new_cloud(2, tmp_path, OLD) as cloud:
+        cloud.add_outside(1)
+        broken = {"/srv/server": "#!/bin/sh\nexec sleep infinity\n"}
+
+        host = cloud.launch(2, user_data=USER_DATA.replace(" 5m", " 5s"), tree=broken)
+
+        assert not cloud.passes_gate(2)
+        host.check(f"{BIN}/discoctl", "converged", "--wait", "1m")
+
+
 def test_the_unit_ends_its_own_drains_but_not_those_of_an_operator():
-    config = {"/etc/discoagent/agent.toml": f'node = "{name(1)}"\n', "/srv/instance_id": name(1)}
+    config = {"/etc/discoagent/agent.toml": 'node = "no-instance-id"\n'}
     with installed(tree=IMAGE | config) as host:
 
-        def states():
+        def listed():
             return {it["service"]: it["state"] for it in host.told("list", "--all")}
 
         host.check("systemctl", "enable", "--now", "discoagent", "drain.service")
@@ -258,12 +251,12 @@ def test_the_unit_ends_its_own_drains_but_not_those_of_an_operator():
             host.check(f"{BIN}/discoctl", "register", service, "--static")
         host.check(f"{BIN}/discoctl", "drain", "db")
         host.check("systemctl", "stop", "drain.service")
-        assert set(states().values()) == {"draining"}
+        assert set(listed().values()) == {"draining"}
 
         host.check("systemctl", "start", "drain.service")
         expected = {"db": "draining", "cache": "passing", "queue": "passing"}
-        assert states() == expected
+        assert listed() == expected
 
         host.reboot()
         host.check("systemctl", "start", "drain.service")  # waits for the job of the boot
-        assert states() == expected
+        assert listed() == expected

@@ -9,7 +9,7 @@ import re
 import shlex
 import shutil
 import subprocess
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 
 import pytest
@@ -18,16 +18,18 @@ from tests.doors.programs import get
 from tests.lab.documented import block
 from tests.lab.installed import BY_NAME, installed
 from tests.lab.netlab import NetLab
+from tests.lab.packages import download, unpack_in
 from tests.lab.test_service_proxies import PORTS, by_unit, guide_block, has_even_shares, requesting
 from tests.lab.test_service_turns import (
     PATCH_UNITS,
     PROXY,
     SERVERS,
+    SETTLE_SECONDS,
     arm_timer,
     boot_host,
     start_timers,
 )
-from tests.lab.waiting import until
+from tests.lab.waiting import until, watched
 from tests.manual.documents import MANUAL
 
 pytestmark = [pytest.mark.lab, pytest.mark.release_only, pytest.mark.timeout(900)]
@@ -37,6 +39,7 @@ FLOORS = "--keep db-primary=0"
 DEPLOYMENT = block(MANUAL / "services.md", "Deploy host by host")
 PLAY = re.search(r"(?ms)^```yaml\n(.*?)^```", (MANUAL / "turns.md").read_text(encoding="utf-8"))[1]
 STARTS, PATCHED, BROKEN, PRIMARY = "/srv/starts", "/srv/patched", "/srv/broken", "/run/primary"
+INSTALL_PATCHES = "/usr/local/sbin/install-patches"
 SERVER = f"""#!/usr/bin/python3
 import http.server, pathlib, sys, time
 port, name = int(sys.argv[1]), pathlib.Path("/srv/name").read_bytes()
@@ -76,7 +79,7 @@ check = [{{ exec = "test -e {PRIMARY} || exit 2", interval = "1s" }}]
 """
 TREE = {
     **{name: it.replace(" turn ", f" turn {FLOORS} ") for name, it in PATCH_UNITS.items()},
-    "/usr/local/sbin/install-patches": f"#!/bin/sh\necho once >> {PATCHED}\n",
+    INSTALL_PATCHES: f"#!/bin/sh\necho once >> {PATCHED}\n",
     "/etc/discoagent/services.d/all.toml": SERVICES,
     "/etc/systemd/system/web.service": UNIT.format(8080),
     "/etc/systemd/system/green.service": UNIT.format(8081),
@@ -88,6 +91,30 @@ SSH = """#!/bin/sh
 while [ $# -gt 0 ]; do host=${1#root@}; shift; case $host in h[0-9]) break; esac; done
 login=$(cat "$(dirname "$0")/$host") || exit 255
 eval "$login" '"$*"'
+"""
+FIREWALL = """table inet patched {
+    chain incoming { type filter hook input priority 0; tcp dport 7800-7801 drop; }
+}
+"""
+UNSEEN = "this node's turn lasts until a peer can reach its agent"
+IDENTITY = "/home/app/identity"
+SSHD = """HostKey /etc/ssh/lab_key
+AuthorizedKeysFile /etc/ssh/logins
+AuthenticationMethods publickey
+"""
+SET_UP_SSHD = """
+id sshd || useradd --system sshd
+usermod --password '*' root  # sshd refuses an account that is locked
+ssh-keygen -qN '' -t ed25519 -f /etc/ssh/lab_key
+ln -sf /bin/systemctl /usr/sbin/shutdown  # as the package systemd-sysv does
+systemctl enable --now /lib/systemd/system/ssh.service
+"""
+INVENTORY_VARIABLES = f"""[all:vars]
+ansible_user=root
+ansible_ssh_private_key_file={IDENTITY}
+ansible_ssh_common_args="-F none -o StrictHostKeyChecking=accept-new"
+ansible_pipelining=true
+ansible_python_interpreter=/usr/bin/python3
 """
 
 
@@ -128,7 +155,6 @@ class Site:
     def start(self, *argv):
         environ = {"PATH": f"{self.directory}:/usr/bin:/bin", "HOME": str(self.directory)}
         pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "text": True}
-        environ["LC_ALL"] = "C.UTF-8"
         process = subprocess.Popen(argv, env=environ, stderr=subprocess.STDOUT, **pipes)
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
@@ -215,27 +241,108 @@ def test_a_deployment_and_the_patches_stop_at_a_broken_host(tmp_path):
         assert not last.path(PATCHED).exists()
 
 
-def test_the_play_reboots_one_host_at_a_time(tmp_path):
-    if not (ansible := shutil.which("ansible-playbook")):
-        pytest.skip("missing: ansible-playbook (package ansible-core)")
-    (tmp_path / "play.yml").write_text(PLAY.replace("--wait-turn", f"--wait-turn {FLOORS}"))
-    variables = {
-        "ansible_user": "root",  # so `become` needs no sudo
-        "ansible_ssh_executable": tmp_path / "ssh",
-        "ansible_pipelining": "true",
-        "ansible_python_interpreter": "/usr/bin/python3",
-    }
-    options = [f"--extra-vars={name}={it}" for name, it in variables.items()]
+def test_a_patch_that_closes_the_firewall_stops_the_rollout_until_it_is_open(tmp_path):
     with site(tmp_path) as it:
-        for host in it.servers.values():  # as the package systemd-sysv does
-            host.check("ln", "-sf", "/bin/systemctl", "/usr/sbin/shutdown")
-        inventory = f"--inventory={','.join(it.servers)},"
+        for host in it.servers.values():
+            host.write("/etc/nftables.conf", FIREWALL)
+            host.write(INSTALL_PATCHES, TREE[INSTALL_PATCHES] + "systemctl enable nftables\n")
+            arm_timer(host)
+        start_timers(it.servers.values())
+        (name,) = until(lambda: it.switch_on_hosts() or it.boots, "the first reboot")
+        host = it.servers[name]
 
-        play = it.start(ansible, inventory, *options, tmp_path / "play.yml")
-        it.finish(lambda: play.poll() is not None)
+        until(lambda: UNSEEN in host.ctl("doctor").stdout, "doctor to name the cause")
+        it.proxy.check("systemctl", "restart", "discoagent")  # it takes the host for alive at first
+        assert not watched(lambda: it.proxy.turns() - {name}, 2 * SETTLE_SECONDS)
+        assert it.proxy.turns() == {name}
+        assert [node for node, each in it.servers.items() if each.path(PATCHED).exists()] == [name]
 
-        assert (play.returncode, it.boots) == (0, sorted(it.servers)), play.stdout.read()
+        for each in it.servers.values():
+            each.write("/etc/nftables.conf", "")
+        host.check("nft", "flush", "ruleset")
+        it.finish(lambda: len(it.boots) == len(it.servers))
         assert it.lines(PATCHED) == dict.fromkeys(it.servers, 1)
+
+
+class Controller:
+    """The user `app` runs the play on the proxy's host, and logs in at each server's sshd."""
+
+    def __init__(self, site, archives):
+        self._host, self._runs = site.proxy, 0
+        self._host.check("install", "-d", "-o", "app", "/home/app")
+        self._host.check("runuser", "-uapp", "--", "ssh-keygen", "-qN", "", "-f", IDENTITY)
+        addresses = {f"h{it}": NetLab.ipv4(it) for it in SERVERS}
+        for name, host in site.servers.items():
+            unpack_in(host, archives)
+            host.write("/etc/ssh/sshd_config", f"ListenAddress {addresses[name]}\n{SSHD}")
+            host.write("/etc/ssh/logins", self._host.path(f"{IDENTITY}.pub").read_text())
+            host.check("sh", "-ec", SET_UP_SSHD)
+        lines = (f"{name} ansible_host={it}\n" for name, it in addresses.items())
+        self._host.write("/home/app/hosts", "".join(lines) + INVENTORY_VARIABLES)
+
+    def start(self, play):
+        self._runs += 1
+        self._unit = f"play-{self._runs}"
+        self._host.write("/home/app/play.yml", re.sub("(wait-| )turn", rf"\g<0> {FLOORS}", play))
+        options = (f"--unit={self._unit}", "--uid=app", "-ELC_ALL=C.UTF-8")
+        play = ("ansible-playbook", "--inventory=/home/app/hosts", "/home/app/play.yml")
+        self._host.check("systemd-run", "--remain-after-exit", *options, *play)
+
+    def interrupt(self):
+        self._host.check("systemctl", "kill", "--signal=INT", self._unit)
+
+    def has_ended(self):
+        return self._host.property("MainPID", self._unit) == "0"
+
+    def outcome(self):
+        until(self.has_ended, "the play to end", ROLLOUT_SECONDS)
+        said = self._host.check("journalctl", "-o", "cat", f"--unit={self._unit}")
+        return int(self._host.property("ExecMainStatus", self._unit)), said
+
+
+def test_the_play_reboots_one_host_at_a_time_also_after_a_failure_and_ctrl_c(tmp_path):
+    if not shutil.which("ansible-playbook"):
+        pytest.skip("missing: ansible-playbook (package ansible-core)")
+    archives = download(tmp_path / "archives", "openssh-server")
+    with site(tmp_path) as it:
+        controller, first = Controller(it, archives), it.servers["h2"]
+
+        def serves_again():
+            return len(it.proxy.told("list", "web")) == len(SERVERS) and not it.proxy.turns()
+
+        first.write(INSTALL_PATCHES, "#!/bin/sh\nexit 100\n")
+        controller.start(PLAY)
+        code, said = controller.outcome()
+        assert (code, "has failed on h2, with exit code 100" in said) == (2, True), said
+        until(serves_again, "h2 to return after the failed patch")
+        first.write(INSTALL_PATCHES, TREE[INSTALL_PATCHES])
+
+        # The reboot's task waits for h3, and its command outlives the play.
+        reboot_only = re.sub(r".*install-patches\n", "", PLAY).replace("--for 30m", "--for 10s")
+        it.servers["h3"].check(*BY_NAME, "discoctl", "maint", "on", "--wait-turn", *FLOORS.split())
+        controller.start(reboot_only)
+        until(lambda: runs(first, "--wait-turn"), "the play to wait")
+        controller.interrupt()
+        assert controller.outcome()[0]
+        it.servers["h3"].check(*BY_NAME, "discoctl", "maint", "off", "--node-only")
+        until(lambda: it.proxy.turns() == {"h2"}, "the abandoned command to get its turn")
+        until(serves_again, "h2 to return after Ctrl-C")
+
+        controller.start(PLAY)
+        it.finish(controller.has_ended)
+
+        code, said = controller.outcome()
+        assert (code, it.boots) == (0, sorted(it.servers)), said
+        assert it.lines(PATCHED) == dict.fromkeys(it.servers, 1)
+
+
+def runs(host, argument):
+    """Return whether a process of a host has this argument."""
+    for file in host.path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            if argument.encode() in file.read_bytes().split(b"\0"):
+                return True
+    return False
 
 
 def test_the_maintenance_lasts_until_systemd_has_stopped_a_unit():
