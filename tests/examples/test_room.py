@@ -251,7 +251,7 @@ def test_a_user_is_away_when_all_tabs_are(browser, servers) -> None:
 
 
 @pytest.mark.release_only
-def test_a_reload_is_no_leave(browser, cluster, servers) -> None:
+def test_a_reload_is_no_leave_and_keeps_a_user_away(browser, cluster, servers) -> None:
     with (
         Server(cluster["a"].socket, grace=2 * DEADLINE) as server,
         visits(browser, (server, "alice"), (servers[1], "bob")) as (alice, bob),
@@ -266,6 +266,9 @@ def test_a_reload_is_no_leave(browser, cluster, servers) -> None:
 
         bob.reload()
 
+        lists(bob, "A alice 1 tab on a Online", "B bob you 1 tab on b Away")
+        expect(bob.get_by_role("switch")).to_be_checked()
+        bob.get_by_role("switch").uncheck()
         lists(alice, "A alice you 1 tab on a Online", "B bob 1 tab on b Online")
         assert set(alice.evaluate("sizes")) == {2}
 

@@ -9,6 +9,11 @@ const listed = (items, noun) =>
   items.length > 2 ? plural(items.length, noun) : items.map(it => it.name ?? it.node).join(" and ");
 const are = (items, noun) => `${listed(items, noun)} ${items.length === 1 ? "is" : "are"}`;
 
+function firstNames(names) {
+  const rest = names.length - NAMES_MAX;
+  return `${names.slice(0, NAMES_MAX).join(", ")}${rest > 0 ? ` and ${rest} more` : ""}`;
+}
+
 /** Return {text, level, deck, figures, alarms} for the result of `survey`. */
 function headline(view, all, at) {
   if (!view.isOnRecord) {
@@ -123,9 +128,7 @@ function explainServices(services, at, {isNamed = true} = {}) {
   if (services.length === 1) return isNamed ? text : `${latest.name}: ${text}`;
   const last = `The last was ${latest.name}: ${text}`;
   if (services.length === 2 && isNamed) return last;
-  const names = services.slice(0, NAMES_MAX).map(it => it.name);
-  const rest = services.length - names.length;
-  return `${names.join(", ")}${rest ? ` and ${rest} more` : ""}. ${last}`;
+  return `${firstNames(services.map(it => it.name))}. ${last}`;
 }
 
 function datacenterFindings(datacenters) {

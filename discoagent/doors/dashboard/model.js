@@ -8,6 +8,8 @@ const TRANSITIONS_MAX = 1000;
 const SAME_TRANSITION_MS = 2000; // the time of a transition varies between the agent's answers
 // After its start, an agent needs up to this time to meet its peers, and to see what it has missed.
 const MEETING_MS = 30_000;
+const LOST_MS = 3_600_000; // for which a loss, or a stopped service, stays in sight
+const RESTART_MS = 600_000; // at most, between the stop and the start that make up one restart
 
 const USABLE = new Set(["passing", "warning", "suspect", "restarting"]);
 const PLANNED = new Set(["maint", "draining"]);
@@ -47,9 +49,13 @@ function withoutOverlay(it) {
   return {...it, state: warns ? "warning" : "passing", reason: null};
 }
 
+/** A loss stands until the service has gained an instance. A restart is no gain: an addition and
+    a clean stop on one node cancel each other, in either order. */
 class Service {
   items = new Map(); // id -> instance
-  lost = new Map(); // id -> the removal of an instance that nothing has replaced
+  losses = new Map(); // id -> the removal of an instance that may have no replacement, oldest first
+  gains = new Map(); // id -> an addition since the last loss, which a stop may still cancel
+  vacancies = new Map(); // id -> a clean stop that no addition on its node has followed
   newcomers = new Map(); // id -> time, of additions learnt afterwards that replaced nothing
   stop = null; // the last removal that was no loss, unless an addition has followed
   verdict = null; // the cache of `survey`, cleared by each change
@@ -58,18 +64,41 @@ class Service {
     this.name = name;
   }
 
-  /** An addition replaces a loss: that of its id, else one of its node, else the oldest. */
-  noteAddition({instance, cause, t}) {
+  /** The losses that `counts`, and that no gain replaces: one of its node, else the oldest. */
+  standingLosses(counts = () => true) {
+    const gains = Map.groupBy(this.gains.values(), it => it.instance.node);
+    const open = [...this.losses].filter(([, it]) => !gains.get(it.before.node)?.pop());
+    const spare = sum([...gains.values()], it => it.length);
+    return new Map(open.filter(([, it]) => counts(it)).slice(spare));
+  }
+
+  /** Make the gains final. */
+  settle() {
+    if (this.gains.size) this.losses = this.standingLosses();
+    this.gains.clear();
+  }
+
+  /** End what is too old at this time. */
+  expire(at) {
+    if (this.gains.values().every(it => it.t < at - RESTART_MS)) this.settle();
+    dropOlder(this.losses, at - LOST_MS);
+    dropOlder(this.vacancies, (this.losses.values().next().value?.t ?? at) - RESTART_MS);
+    if (this.stop?.t < at - LOST_MS) this.stop = null;
+  }
+
+  noteAddition(event) {
+    const {instance, cause, t} = event;
+    const id = idOf(instance);
     this.stop = null;
-    if (this.lost.delete(idOf(instance))) return;
-    const ids = [...this.lost.keys()];
-    if (this.lost.delete(ids.find(id => id.endsWith(`@${instance.node}`)) ?? ids[0])) return;
-    if (cause === "registered") return;
-    for (const [id, addedAt] of this.newcomers) {
+    if (this.losses.delete(id) || dropOneOf(this.vacancies, instance)) return;
+    const isReplacement = this.losses.size > this.gains.size;
+    if (this.losses.size) this.gains.set(id, event);
+    if (isReplacement || cause === "registered") return;
+    for (const [newcomer, addedAt] of this.newcomers) {
       if (t - addedAt < MEETING_MS) break;
-      this.newcomers.delete(id);
+      this.newcomers.delete(newcomer);
     }
-    this.newcomers.set(idOf(instance), t);
+    this.newcomers.set(id, t);
   }
 
   /** `knownAt` is the time of the removed instance's last change of state. */
@@ -77,8 +106,12 @@ class Service {
     const id = idOf(event.before);
     const loss = lossOf(event);
     this.newcomers.delete(id);
-    if (!loss) this.stop = event;
-    if (!loss || this.lost.has(id)) return;
+    if (loss || this.gains.has(id)) this.settle(); // such as a job whose second run has ended
+    if (!loss) {
+      this.stop = event;
+      if (!dropOneOf(this.gains, event.before)) this.vacancies.set(id, event);
+    }
+    if (!loss || this.losses.has(id)) return;
     if (loss === "gone") {
       // The successor can arrive first. An instance that arrived with the removed one is none.
       const earliest = Math.max(event.t - MEETING_MS, knownAt);
@@ -88,16 +121,28 @@ class Service {
         return;
       }
     }
-    this.lost.set(id, event);
+    this.losses.set(id, event);
   }
 }
+
+/** Drop the events before a time from a map that has the oldest first. */
+function dropOlder(events, t) {
+  for (const [id, event] of events) {
+    if (event.t >= t) break;
+    events.delete(id);
+  }
+}
+
+/** Drop the event of an instance, or else one of its node. Return whether there was one. */
+const dropOneOf = (events, it) =>
+  events.delete(idOf(it)) || events.delete(events.keys().find(id => id.endsWith(`@${it.node}`)));
 
 class View {
   services = new Map(); // name -> Service
   nodes = new Map(); // name -> member; in the past its state may be "unknown"
   log = []; // events, oldest first
   transitions = []; // oldest first
-  turned = new Map(); // name of an instance -> the time at which it got its state
+  turned = new Map(); // name of an instance -> {t, state}: when it got its state
   feed = new Feed();
   datacenters = null; // the own first; empty in a cluster without gateways; null: not known
   rules = []; // traffic rules and turns at maintenance, the newest first
@@ -130,12 +175,16 @@ class View {
     const it = subjectOf(event);
     if (event.kind === "updated" && event.before.state === it.state) return;
     const service = this.changing(it);
+    const turned = this.turned.get(nameOf(it));
+    // An instance that is out of use stays so while its node is away.
+    const lasts = isOfNode(event) && !USABLE.has(it.state) && (turned ?? it).state === it.state;
+    service.expire(event.t);
     if (event.kind === "removed") {
-      service.noteRemoval(event, this.turned.get(nameOf(it)) ?? 0);
-      this.turned.delete(nameOf(it));
+      service.noteRemoval(event, turned?.t ?? 0);
+      if (!lasts) this.turned.delete(nameOf(it));
     } else {
       if (event.kind === "added") service.noteAddition(event);
-      this.turned.set(nameOf(it), event.t);
+      if (!lasts) this.turned.set(nameOf(it), {t: event.t, state: it.state});
     }
   }
 
@@ -144,6 +193,13 @@ class View {
     const member = USABLE.has(it.state) && this.nodes.get(it.node);
     if (member?.state === "down" && member.instances) return "suspect"; // the agent keeps it
     return OVERLAYS.has(member?.state) ? member.state : it.state;
+  }
+
+  /** Whether the agent has forgotten the node of a loss. It may never have known the node of one
+      that it did not see happen, and the time of a `forget` is not on record. */
+  hasForgotten({before, cause, t}) {
+    const wasSeen = !this.isPast && cause !== "unknown" && t >= this.startedAt;
+    return wasSeen && !this.nodes.has(before.node);
   }
 
   lastTransition(node, state) {
@@ -181,7 +237,10 @@ class Present extends View {
   }
 
   takeStatus(status, at) {
-    if (status.incarnation !== this.status.incarnation) this.startedAt = at - status.uptime_ms;
+    if (status.incarnation !== this.status.incarnation) {
+      this.startedAt = at - status.uptime_ms;
+      this.clearVerdicts();
+    }
     this.status = status;
   }
 
@@ -271,7 +330,7 @@ class Present extends View {
     this.latest.clear();
     this.turned.clear();
     for (const service of this.services.values()) {
-      service.lost.clear();
+      for (const events of [service.losses, service.gains, service.vacancies]) events.clear();
       service.stop = null;
     }
     this.clearVerdicts();

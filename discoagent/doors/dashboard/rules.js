@@ -40,6 +40,9 @@ function ruleFacts(view, rule, at) {
   return [count, origin, untilText(endOf([rule]), at) || "no end"].filter(Boolean).join(" · ");
 }
 
+/** A turn leaves only its node's maintenance on record. */
+const mayBeOfRule = event => event.cause === "traffic" || subjectOf(event).node_maint;
+
 /** What the list of rules leaves open, or "". An empty list without this means that none is set. */
 function rulesCaveat({rules, rulesError, unapplied, isPast, log}) {
   if (rulesError) {
@@ -47,7 +50,7 @@ function rulesCaveat({rules, rulesError, unapplied, isPast, log}) {
     return `The traffic rules are unknown: ${rulesError}.${known}`;
   }
   if (isPast) {
-    const hadRules = rules.length > 0 || log.some(it => it.cause === "traffic");
+    const hadRules = rules.length > 0 || log.some(mayBeOfRule);
     return hadRules ? "Rules that have ended or changed since are not on record." : "";
   }
   if (!rules.length || !unapplied.length) return "";

@@ -7,7 +7,7 @@ const TAG_SETS_MAX = 12; // with more, as with a tag for each host, only the tag
 
 const weightOf = ({it, state}) => it.weights?.[state === "warning" ? "warning" : "passing"] ?? 1;
 
-/** Return [{tags, place, state, weight, count, share, isRuled}] of like instances, by falling
+/** Return [{tags, place, state, label, weight, count, share, isRuled}] of like instances, by falling
     share. `place` names their nodes if a rule tells nodes apart. */
 function shares(view, service) {
   const held = service.verdict.cells.filter(it => !it.event);
@@ -31,6 +31,7 @@ function shares(view, service) {
       tags: tagsOf(group[0]),
       place: placeOf(group),
       state: group[0].state,
+      label: [...new Set(group.map(({it, state}) => (it.paused ? "paused" : state)))].join(", "),
       weight: weightOf(group[0]),
       count: group.length,
       share: sum(group, partOf) / (total || drawn.size || 1),

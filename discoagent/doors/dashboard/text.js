@@ -122,6 +122,10 @@ function phrase(event) {
       if (instance.paused && !instance.own_maint && !instance.node_maint) {
         return `${before.own_maint || before.node_maint ? "maintenance" : "draining"} ended, still paused`;
       }
+      if (instance.maint && before?.maint && instance.maint.reason === before.maint.reason) {
+        const until = untilText(endOf([instance.maint]), Date.parse(event.at));
+        return `still in maintenance ${until}`.trim(); // as when a turn's job renews it
+      }
       if (instance.maint)
         return `maintenance${instance.maint.reason ? `: ${instance.maint.reason}` : ""}`;
       return before?.state === "draining" ? "no longer draining" : "maintenance ended";

@@ -3,7 +3,6 @@
    Only the number of usable instances says whether a service is up, as in `discoctl services`.
    The level says how loud to be. */
 
-const LOST_MS = 3_600_000; // for which a loss, or a stopped service, stays in sight
 const STARTING_MS = 10_000; // for which a service may be pending before it counts as down
 const VERDICT_MS = 5000; // after which a verdict with remarks is renewed, since they age
 
@@ -13,7 +12,7 @@ const IMPAIRED = 2; // an instance has failed, and others are usable
 const DOWN = 3; // a failure has left no usable instance
 const NEUTRAL = -1; // out of use on purpose, or not on record
 
-const STATE_TEXT = {warning: "with a warning", maint: "in maintenance"};
+const STATE_TEXT = {warning: "with a warning"};
 const URGENCY = {lost: 3, critical: 3, gone: 2, warning: 2, suspect: 2, restarting: 2, pending: 1};
 const NODE_LEVEL = {alive: WELL, down: DOWN, left: NEUTRAL, unknown: NEUTRAL};
 
@@ -22,12 +21,11 @@ function survey(view, at) {
   for (const service of view.services.values()) {
     const {verdict} = service;
     if (verdict && !(verdict.hasRemarks && at - verdict.at >= VERDICT_MS)) continue;
-    for (const [id, event] of service.lost) {
-      if (event.t < at - LOST_MS) service.lost.delete(id);
-    }
-    if (service.stop?.t < at - LOST_MS) service.stop = null;
-    if (service.items.size || service.lost.size || service.stop) {
-      service.verdict = assess(view, service, at);
+    service.expire(at);
+    // A service without an instance is down, even if its hosts no longer exist.
+    const lost = service.standingLosses(it => !service.items.size || !view.hasForgotten(it));
+    if (service.items.size || lost.size || service.stop) {
+      service.verdict = assess(view, service, lost, at);
     } else view.services.delete(service.name);
   }
   return [...view.services.values()].sort(byName(it => it.name));
@@ -35,10 +33,10 @@ function survey(view, at) {
 
 /** `cells` has the held and lost instances as {it, state, event}, or else the one that stopped
     last. All parts of the page read it. */
-function assess(view, service, at) {
+function assess(view, service, lost, at) {
   const cells = [];
   for (const it of service.items.values()) cells.push({it, state: view.stateOf(it)});
-  for (const [id, event] of service.lost) {
+  for (const [id, event] of lost) {
     if (!service.items.has(id)) cells.push({it: event.before, state: lossOf(event), event});
   }
   const isStopped = !cells.length;
@@ -80,10 +78,11 @@ function remarkOn(view, {it, state, event}) {
     const wasOutOfUse = PLANNED.has(it.state);
     return {...remark, since: event.t, wasOutOfUse, ...explainLoss(view, event)};
   }
-  const since = view.turned.get(nameOf(it)) ?? Date.parse(it.updated_at);
+  const since = view.turned.get(nameOf(it))?.t ?? Date.parse(it.updated_at);
   if (!OVERLAYS.has(state)) {
     const until = state === "maint" ? endOf(modesOf(it)) : null;
-    return {...remark, since, until, why: explainState(it), isPaused: Boolean(it.paused)};
+    const label = state === "maint" ? modeText(it) : null;
+    return {...remark, since, until, label, why: explainState(it), isPaused: Boolean(it.paused)};
   }
 
   const node = view.nodes.get(it.node).state;
@@ -106,7 +105,7 @@ function explainState(it) {
     const reasons = [
       it.own_maint?.reason,
       it.node_maint?.reason,
-      pauseText(it),
+      modeText(it) === "paused" ? pauseText(it).replace(/^paused ?/, "") : pauseText(it),
       hiddenFailures(it),
     ];
     return [...new Set(reasons)].filter(Boolean).join("; ");
@@ -126,12 +125,12 @@ function explainLoss(view, event) {
 }
 
 /** Such as "critical for 3 s: timed out". */
-function remarkText({state, since, until, why}, at) {
+function remarkText({state, label, since, until, why}, at) {
   const hasEnded = state === "lost" || state === "gone" || state === "stopped";
   const age =
     since === null ? "" : hasEnded ? ` ${span(at - since)} ago` : ` for ${span(at - since)}`;
   const end = until ? `, ${untilText(until, at)}` : "";
-  return `${STATE_TEXT[state] ?? state}${age}${end}${why ? `: ${why}` : ""}`;
+  return `${label ?? STATE_TEXT[state] ?? state}${age}${end}${why ? `: ${why}` : ""}`;
 }
 
 const urgencyOf = remark => URGENCY[remark.state] ?? 0;
@@ -141,7 +140,7 @@ const latestOf = remarks => remarks.reduce((a, b) => (b.since > a.since ? b : a)
 function summarised(remarks) {
   // Of several ages, only the shortest is true of all. They are all back only at the last end.
   const lastEnd = group => group.reduce((t, it) => t && it.until && Math.max(t, it.until), 1);
-  return Map.groupBy(remarks, it => `${it.state} ${it.why}`)
+  return Map.groupBy(remarks, it => `${it.label ?? it.state} ${it.why}`)
     .values()
     .map(group => ({...latestOf(group), until: lastEnd(group), count: group.length}))
     .toArray()

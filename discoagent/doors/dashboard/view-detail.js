@@ -181,7 +181,7 @@ function shareTable(service) {
   const label = groups[0].place ? "Tags, nodes" : "Tags";
   const head = [label, "State", "Weight", "Instances", "Share"].map(it => el("th", {}, it));
   const hasRow = (group, index) => index < SHARES_MAX || group.isRuled;
-  const rows = groups.filter(hasRow).map(({tags, place, state, weight, count, share}) => {
+  const rows = groups.filter(hasRow).map(({tags, place, label: state, weight, count, share}) => {
     const values = [state, `${weight}`, `${count}`, percent(share)].map(it => el("td", {}, it));
     const which = el("td", {}, ...tagElements(tags), place || (!tags.length && "none"));
     return el("tr", {}, which, ...values);

@@ -89,6 +89,8 @@ function showSession() {
   $("sign-out").hidden = name === null;
   if (name !== null) return;
   lines.replaceChildren();
+  sessionStorage.removeItem("away");
+  $("away").checked = false;
   $("status").textContent = "Sign in to join the room";
   $("status").className = "";
   $("text").disabled = $("away").disabled = true;
@@ -114,6 +116,7 @@ const submitAndReload = (action) => (submit) => {
 };
 
 const payload = () => ({ away: $("away").checked });
+$("away").checked = sessionStorage.getItem("away") === "true"; // a reload keeps this tab's choice
 $("name").value = new URLSearchParams(location.search).get("name") ?? "";
 $("sign-in").onsubmit = submitAndReload(() => signIn($("name").value.trim()));
 $("sign-out").onsubmit = submitAndReload(signOut);
@@ -121,5 +124,8 @@ $("say").onsubmit = say;
 if (await checkSession()) {
   const handlers = { shouldRetry: checkSession, onSync: show, onTrouble: complain, onMessage: receive };
   push = join("room-demo:lobby", { token, payload, ...handlers });
-  $("away").onchange = () => push("update", payload()).catch(complain);
+  $("away").onchange = () => {
+    sessionStorage.setItem("away", $("away").checked);
+    push("update", payload()).catch(complain);
+  };
 }

@@ -1,6 +1,7 @@
 """What the dashboard's pure scripts say of single situations."""
 
 import copy
+import re
 from typing import Any
 
 import pytest
@@ -110,7 +111,11 @@ def test_traffic_rules_show_their_author_and_their_shares(cluster: Cluster, a: D
     assert {verdict(it) for it in (*pages, present)} == {CALM}
     assert shares(pages[0], "web") == [("passing", 3, 0.75), ("passing", 1, 0.25)]
     assert shares(pages[1], "web") == [("passing", 3, 1), ("maint", 1, 0)]
-    assert pages[1]["services"]["web"]["why"].endswith(f": paused by {author}: 500s")
+    assert re.fullmatch(
+        f"green on a paused for .*: by {author}: 500s", pages[1]["services"]["web"]["why"]
+    )
+    assert [it["label"] for it in pages[1]["services"]["web"]["shares"]] == ["passing", "paused"]
+    assert pages[2]["services"]["web"]["why"].startswith("green on a in maintenance for ")
     assert pages[2]["services"]["web"]["why"].endswith(f": new disk; paused by {author}: 500s")
     assert [text for _, text, _ in lines(present) if text != "registered"] == [
         "weight 1 → 3 by a traffic rule",
@@ -303,6 +308,25 @@ def test_a_node_explains_a_loss_only_until_it_is_back(lost: LostNode) -> None:
     assert present["deck"].endswith(": b came back without it.")
 
 
+@pytest.mark.parametrize(("state", "age"), [("draining", "16 min"), ("maint", "15 s")])
+def test_a_state_keeps_its_age_while_the_node_is_away(lost: LostNode, state: str, age: str) -> None:
+    drained = lost.instance | {"state": "draining"}
+    returned = lost.instance | {"state": state}
+
+    def record(seconds: int, kind: str, cause: str, before: Any, instance: Any) -> None:
+        at = rfc3339(lost.ago(seconds))
+        event = {"kind": kind, "cause": cause, "before": before, "instance": instance}
+        lost.data["history"].append(event | {"at": at, "seen_at": at})
+
+    record(990, "updated", "drained", lost.instance, drained)
+    lost.remove(60, "node-down", state="draining")
+    record(15, "added", "node-returned", None, returned)
+    lost.turn(15, "alive")
+    lost.data |= {"instances": [returned], "at": rfc3339(lost.now)}
+
+    assert shown(lost.data)["services"]["web"]["why"].endswith(f" for {age}")
+
+
 def test_a_state_whose_time_varies_is_listed_once(lost: LostNode) -> None:
     later = [it | {"at": rfc3339(lost.ago(60) + 1)} for it in lost.changes]
 
@@ -404,7 +428,7 @@ def test_a_pause_is_never_hidden_among_other_remarks(cluster: Cluster, a: Disco)
         a.pause_traffic("web", tag=name, reason=name, force=True)
 
     why = shown(saved(cluster))["services"]["web"]["why"]
-    assert ": paused by " in why
+    assert " on a paused for " in why
     assert why.endswith("2 more (1 paused)")
 
 
