@@ -17,7 +17,6 @@ from discoagent.core.effects import NodeState, StateChanged
 from discoagent.core.entry import ReplicaId
 from discoagent.core.member_reports import MemberView
 from discoagent.core.peer import NEVER, PRESENT
-from discoagent.core.removal import BY_OPERATOR
 
 AGE_MS_MAX = 30 * 24 * 3_600_000
 RENEW_MS = 24 * 3_600_000  # so that addresses also age in a calm cluster
@@ -71,7 +70,7 @@ class FormerPeers:
         self._is_changed |= not (stays and change.replica in self._replicas)
         if change.after is NodeState.LEFT:
             self._left.add(change.replica.node)
-        if change.evidence.startswith(BY_OPERATOR):
+        if change.by_operator:
             self.forget(change.replica.node)
 
     def forget(self, node: str) -> None:

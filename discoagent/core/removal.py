@@ -1,16 +1,16 @@
 """Forgetting nodes on request: `discoctl forget NODE`. The request is a replicated entry."""
 
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import NamedTuple
 
 from discoagent.core.chain import FORGOTTEN_GROUP
-from discoagent.core.effects import Effect, NodeState
+from discoagent.core.effects import Effect, NodeState, StateChanged
 from discoagent.core.entry import UNKNOWN, Cause, CauseWord, Entry, Kind, ReplicaId
 from discoagent.core.limits import FORGOTTEN_MAX
 from discoagent.core.membership import Membership
 from discoagent.core.peer import PRESENT, Peer
 
-BY_OPERATOR = "forgotten by an operator"  # how the evidence of such a change begins
 # The cause of a request that spares a node on each agent where it is present or has kept instances.
 ONLY_IF_ABSENT = CauseWord.NODE_DOWN
 
@@ -48,7 +48,7 @@ class MemberRemoval:
         self._issued[node] = now
         if peer is None:
             return []
-        return members.forget(peer, f"{BY_OPERATOR} on this node", _hiding(cause.actor), now)
+        return self._forget_peer(peer, "this node", cause.actor, now)
 
     def apply_requests(self, now: float) -> list[Effect]:
         """Apply the requests that arrived since the last call."""
@@ -108,8 +108,12 @@ class MemberRemoval:
         if peer.state in PRESENT and silence < self._members.timing.down_after:
             return []
         del self.pending[node]
-        evidence = f"{BY_OPERATOR} on {pending.by.node}"
-        return self._members.forget(peer, evidence, _hiding(pending.actor), now)
+        return self._forget_peer(peer, pending.by.node, pending.actor, now)
+
+    def _forget_peer(self, peer: Peer, asked_on: str, actor: bytes, now: float) -> list[Effect]:
+        evidence = f"forgotten by an operator on {asked_on}"
+        effects = self._members.forget(peer, evidence, _hiding(actor), now)
+        return [replace(it, by_operator=True) if type(it) is StateChanged else it for it in effects]
 
     def _is_in_force(self, pending: PendingRemoval) -> bool:
         """Return whether the request still exists on the node that issued it, as far as we know."""

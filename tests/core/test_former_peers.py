@@ -6,7 +6,6 @@ from discoagent.core.effects import NodeState, StateChanged
 from discoagent.core.entry import ReplicaId
 from discoagent.core.former_peers import DIAL_INTERVAL, FORMER_MAX, LATEST, FormerPeers
 from discoagent.core.member_reports import MemberView
-from discoagent.core.removal import BY_OPERATOR
 
 DAY = 24 * 3_600_000
 
@@ -66,7 +65,9 @@ def test_a_peer_that_has_left_or_moved_is_dropped_and_a_member_is_not_dialled():
 
 def test_a_peer_that_an_operator_forgets_is_dialled_but_not_stored():
     table = table_of(b=1, c=1)
-    table.changed(StateChanged(ReplicaId("c", 1), NodeState.DOWN, NodeState.FORGOTTEN, BY_OPERATOR))
+    table.changed(
+        StateChanged(ReplicaId("c", 1), NodeState.DOWN, NodeState.FORGOTTEN, "", by_operator=True)
+    )
     table.update(members(b="alive"), DAY)
     assert (stored(table), table.due(0)) == ("b", ["c:1"])
 
@@ -77,7 +78,7 @@ def test_a_peer_that_an_operator_forgets_is_dialled_but_not_stored():
 def test_a_peer_that_leaves_and_is_forgotten_between_two_updates_is_dropped():
     table, c = table_of(b=1, c=1), ReplicaId("c", 1)
     table.changed(StateChanged(c, NodeState.ALIVE, NodeState.LEFT, "it left the cluster"))
-    table.changed(StateChanged(c, NodeState.LEFT, NodeState.FORGOTTEN, BY_OPERATOR))
+    table.changed(StateChanged(c, NodeState.LEFT, NodeState.FORGOTTEN, "", by_operator=True))
     table.update(members(b="alive"), DAY)
     assert (stored(table), table.due(0)) == ("b", [])
 

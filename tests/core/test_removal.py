@@ -46,7 +46,11 @@ def test_ours_is_a_step_of_our_chain(members: Membership, forgetting: MemberRemo
     assert forgetting.forget("b", FORGOTTEN, 13.0) == [
         removed("b", E1, HIDDEN),
         StateChanged(
-            B, NodeState.RESTARTING, NodeState.FORGOTTEN, "forgotten by an operator on this node"
+            B,
+            NodeState.RESTARTING,
+            NodeState.FORGOTTEN,
+            "forgotten by an operator on this node",
+            True,
         ),
         Disconnect("b:1"),
     ]
@@ -76,7 +80,9 @@ def test_that_of_another_is_honoured(members: Membership, forgetting: MemberRemo
     assert forgetting.apply_requests(13.9) == []
     assert forgetting.tick(14.0) == [
         removed("b", E1, HIDDEN),
-        StateChanged(B, NodeState.RESTARTING, NodeState.FORGOTTEN, "forgotten by an operator on c"),
+        StateChanged(
+            B, NodeState.RESTARTING, NodeState.FORGOTTEN, "forgotten by an operator on c", True
+        ),
         Disconnect("b:1"),
     ]
     assert forgetting.tick(15.0) == []

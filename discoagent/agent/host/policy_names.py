@@ -6,7 +6,6 @@ from discoagent.config.policy import DOOR_USER, EVERYBODY, Policy
 from discoagent.system import accounts
 
 LOOKUPS_SECONDS = 0.5  # after which no further name is looked up
-WARNING_START = "`listen` of [policy]"
 
 
 def unknown_listeners(policy: Policy) -> list[str]:
@@ -14,7 +13,7 @@ def unknown_listeners(policy: Policy) -> list[str]:
     names = dict.fromkeys(name for _, users in policy.listen for name in users)
     deadline = time.monotonic() + LOOKUPS_SECONDS
     unknown = [repr(it) for it in names if time.monotonic() < deadline and _is_unknown(it)]
-    text = f"{WARNING_START} names {', '.join(unknown)}, which this host does not know"
+    text = f"`listen` of [policy] names {', '.join(unknown)}, which this host does not know"
     return [f"{text}; correct the spelling, and run `discoctl reload`"] if unknown else []
 
 

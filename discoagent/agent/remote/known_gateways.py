@@ -14,7 +14,6 @@ from discoagent.agent.stored.cluster_mark import ClusterMark
 from discoagent.core.effects import StateChanged
 from discoagent.core.entry import ReplicaId
 from discoagent.core.peer import PRESENT
-from discoagent.core.removal import BY_OPERATOR
 
 
 class _Gateway(NamedTuple):
@@ -97,7 +96,7 @@ class KnownGateways:
         return json.dumps([self._cluster.to_text(), gateways, self.datacenters])
 
     def _on_state_changed(self, change: StateChanged) -> None:
-        if change.evidence.startswith(BY_OPERATOR):
+        if change.by_operator:
             self.forget(change.replica.node)
         elif change.replica.node in self._gateways:
             self.update()
