@@ -151,7 +151,7 @@ class Exporter:
 
     def _fill_part(self, table: Export, now: float) -> None:
         """Add names for one turn. Events may change any name meanwhile: the replica has them."""
-        names, enough = self.unfilled[table], table.size + limits.TURN_ENTRIES
+        names, enough = self.unfilled[table], table.size + limits.SLICE_ENTRIES
         while names and table.size < enough:
             self._fill(table, [names.pop() for _ in range(min(NAMES_AT_ONCE, len(names)))], now)
         if names:

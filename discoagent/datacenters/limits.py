@@ -41,7 +41,7 @@ LOG_MIN, LOG_MAX = 256, 200_000  # steps in the log of a view
 LOGS_SPARE_MAX = 32_768  # the sum of `LOG_MIN` over the views of a shelf; with more, each has less
 TRANSFERS_MAX = 8  # deltas of several pages, in one view
 TRANSFER_PAGES_SPARE = 512  # a view may have more such deltas while they total fewer pages
-TURN_ENTRIES = 1_000  # of a new view that are filled in or merged before other work gets a turn
+SLICE_ENTRIES = 1_000  # of a new view that are filled in or merged before other work may run
 TICK_CLOCKS = 500  # slices that get only a new clock in one tick
 
 PAGE_BYTES = 4 * 1024  # a page of this size is complete

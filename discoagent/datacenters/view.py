@@ -289,11 +289,11 @@ class View(MergedTable):
 
     def _is_large_and_new(self) -> bool:
         readings = self._readings.values()
-        return self.date == NEVER and any(it.steps > limits.TURN_ENTRIES for it in readings)
+        return self.date == NEVER and any(it.steps > limits.SLICE_ENTRIES for it in readings)
 
     def _copy_part(self) -> bool:
         """Copy changes for one turn; return whether none is left."""
-        left = limits.TURN_ENTRIES
+        left = limits.SLICE_ENTRIES
         for source, reading in self._readings.items():
             while reading.uncopied:
                 if left <= 0:
@@ -309,7 +309,7 @@ class View(MergedTable):
         if not self.is_withheld or self._touched is None or counted != self._counted:
             self.is_withheld, self._unmerged = True, list(reversed(self.slices))
             self._touched, self._counted = {}, counted
-        left = limits.TURN_ENTRIES
+        left = limits.SLICE_ENTRIES
         while self._unmerged and left > 0:
             if (it := self.slices.get(key := self._unmerged.pop())) is not None:
                 self.merge(key, fresh, now)

@@ -15,7 +15,7 @@ from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import BodyReader, Snapshot
 
 REPAIR_SECONDS = 2.0
-TURN_SECONDS = 0.05  # for each instance, so that faults interrupt a change
+STEP_SECONDS = 0.05  # for each instance, so that faults interrupt a change
 
 
 class RuledHost(Host):
@@ -145,9 +145,9 @@ class RuledHost(Host):
             effects = effects + self.replica.remove_paused(self.clock())
         self.done(label, effects)
         if not self._is_spreading:
-            self._take_turn()
+            self._apply_next()
 
-    def _take_turn(self) -> None:
+    def _apply_next(self) -> None:
         assert self.life is not None
         assert self.replica is not None
         cause = partial(self.world.model.cause, CauseWord.TRAFFIC)
@@ -155,7 +155,7 @@ class RuledHost(Host):
         self._is_spreading = bool(outdated)
         if outdated:
             self.put(outdated[0], cause())
-            self.later(TURN_SECONDS, self._take_turn)
+            self.later(STEP_SECONDS, self._apply_next)
             return
         if (record := self.exchange.on_applied()) is not None:
             self.life.put(member_entry(record))

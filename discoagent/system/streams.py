@@ -6,7 +6,7 @@ import sys
 _NAMES = ("stdin", "stdout", "stderr")
 
 
-def have_all() -> None:
+def reopen_closed_streams() -> None:
     """Open the null device for each closed standard stream.
 
     Otherwise the next file that is opened would take its place, and receive what is written to it.

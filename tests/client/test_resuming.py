@@ -89,7 +89,7 @@ async def test_a_watch_that_waits_for_its_turn_honours_close_poll_and_timeout(cl
 
 
 async def test_a_watch_that_is_not_read_any_more_keeps_no_turn(cluster, monkeypatch):
-    monkeypatch.setattr(resuming, "TURNS_MAX", 1)
+    monkeypatch.setattr(resuming, "SLOTS_MAX", 1)
     async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as disco:
         unread, polled, *others = [await synced(disco.watch_presence("t")) for _ in range(7)]
         withheld = Withheld(monkeypatch, lambda _: True)
@@ -116,7 +116,7 @@ async def test_a_watch_that_is_not_read_any_more_keeps_no_turn(cluster, monkeypa
 
 
 async def test_logouts_services_and_listeners_do_not_wait_for_topics(cluster, monkeypatch):
-    monkeypatch.setattr(resuming, "TURNS_MAX", 1)
+    monkeypatch.setattr(resuming, "SLOTS_MAX", 1)
     Withheld(monkeypatch, lambda it: it["topics"] == ["t"])
     cluster["a"].stop()
     async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE, require=False) as disco:
@@ -129,9 +129,9 @@ async def test_logouts_services_and_listeners_do_not_wait_for_topics(cluster, mo
     assert await stuck is None
 
 
-@pytest.mark.parametrize("count", [2 * resuming.TURNS_MAX, in_soak(2_000)])
+@pytest.mark.parametrize("count", [2 * resuming.SLOTS_MAX, in_soak(2_000)])
 async def test_an_unreachable_datacenter_holds_up_no_other_watch(count, monkeypatch):
-    monkeypatch.setattr(resuming, "REMOTE_TURN_SECONDS", 10 * DEADLINE)
+    monkeypatch.setattr(resuming, "REMOTE_SLOT_SECONDS", 10 * DEADLINE)
     with Sites("east", "west", agents=()) as sites:
         async with AsyncDisco(sites["east"]["g1"].socket, timeout=DEADLINE) as disco:
             remote = [await synced(disco.watch_presence("t", dc="west")) for _ in range(count)]
@@ -150,8 +150,8 @@ async def test_an_unreachable_datacenter_holds_up_no_other_watch(count, monkeypa
 
 
 async def test_the_turn_of_another_datacenter_ends_without_an_answer(cluster, monkeypatch):
-    monkeypatch.setattr(resuming, "TURNS_MAX", 1)
-    monkeypatch.setattr(resuming, "REMOTE_TURN_SECONDS", 0.01)
+    monkeypatch.setattr(resuming, "SLOTS_MAX", 1)
+    monkeypatch.setattr(resuming, "REMOTE_SLOT_SECONDS", 0.01)
     withheld, links = Withheld(monkeypatch, lambda _: True), []
     cluster["a"].stop()
     async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE, require=False) as disco:

@@ -18,7 +18,7 @@ def nothing_is_repaired(patch):
 
 @mutants.caught_by(stories.test_a_third_host_passes_on_a_pause_whose_author_has_died)
 def the_rules_are_acknowledged_but_not_applied(patch):
-    rewrite(patch, RuledHost, "_take_turn", "self.outdated()", "[]")
+    rewrite(patch, RuledHost, "_apply_next", "self.outdated()", "[]")
 
 
 @mutants.caught_by(stories.test_a_newcomer_shows_no_step_from_before_it_had_the_rules)

@@ -33,7 +33,7 @@ from discoagent.store.rows import LoggedEvent, Position
 
 REACH_SECONDS = PAUSE_MAX + 0.5  # to reach the clocks in another agent's token, even if held back
 LOOK_AGAIN = 0.02
-PASSED_PER_TURN = 200  # changes that a watch does not get, before other connections get a turn
+SKIPPED_PER_SLICE = 200  # changes that a watch does not get, before other connections are served
 NODE_RESETS_MAX = 2  # for a running watch of topics; beyond that it gets one reset of all nodes
 RING_WALK_RATE = 5_000  # steps a second, for all topic watches whose events were thinned
 RING_WALK_BURST = 100_000
@@ -185,7 +185,7 @@ class Resumer:
                 giver = Giver(self._replica.id.node, segment.incarnation, each.number)
                 token = self._token(vector, None if left else giver)
                 yield event_rows.event(self._rows, each._replace(event=event), token)
-            elif request.scope.wanted is not None or count % PASSED_PER_TURN == 0:
+            elif request.scope.wanted is not None or count % SKIPPED_PER_SLICE == 0:
                 yield event_rows.BREATH
         move(upto)
 
@@ -286,7 +286,7 @@ class Resumer:
             if (event := request.scope.view(step)) is not None:
                 logged = LoggedEvent(0, event.cause.at or at, event, position)
                 yield event_rows.event(self._rows, logged, self._token(vector))
-            elif request.scope.wanted is not None or number % PASSED_PER_TURN == 0:
+            elif request.scope.wanted is not None or number % SKIPPED_PER_SLICE == 0:
                 yield event_rows.BREATH
         vector.move(node, now)
 

@@ -8,7 +8,7 @@ from discoagent.agent.findings import Finding, State, first_names
 from discoagent.core.entry import Entry, Kind
 from discoagent.model.instance import Body, body_of
 
-ENTRIES_PER_TURN = 500
+ENTRIES_PER_SLICE = 500
 ADVICE = "unless they are meant for this host alone, register them without an address"
 
 
@@ -18,7 +18,7 @@ async def examine_addresses(advertised: str, entries: Iterable[Entry]) -> list[F
         return []
     names = []
     for count, entry in enumerate([it for it in entries if it.kind is Kind.SERVICE]):
-        if count % ENTRIES_PER_TURN == 0:
+        if count % ENTRIES_PER_SLICE == 0:
             await asyncio.sleep(0)
         address = Body.unpack(body_of(entry)).address
         if endpoints.is_loopback(address) or endpoints.is_wildcard(address):

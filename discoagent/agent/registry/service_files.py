@@ -30,7 +30,7 @@ from discoagent.system.slices import run_in_slices
 from discoagent.system.toml_files import clipped
 
 RETRY_SECONDS = 1.0  # between two looks for the users that have had no answer
-TURN = 0.02  # seconds for the changes of a reload before other work gets a turn
+SLICE_SECONDS = 0.02  # for the changes of a reload, before other work may run
 
 _log = logging.getLogger("discoagent")
 
@@ -140,7 +140,9 @@ class ServiceFiles:
             self.close()
         reading = await asyncio.to_thread(self._read, None)
         self._compare_checks(reading.checks, reading.outcome, actor, dry_run=dry_run)
-        await run_in_slices(self._compare(reading, reading.wanted, actor, dry_run=dry_run), TURN)
+        await run_in_slices(
+            self._compare(reading, reading.wanted, actor, dry_run=dry_run), SLICE_SECONDS
+        )
         return reading.outcome
 
     def close(self) -> None:

@@ -16,50 +16,50 @@ from discoagent.client.reports import watch_outage
 from discoagent.client.watching.keys import LOGOUT_TOPIC
 from discoagent.client.watching.view import Progress, WatchProgress
 
-TURNS_MAX = 64  # unanswered requests of one queue
-REMOTE_TURN_SECONDS = 1.0  # an unreachable datacenter does not answer at all
+SLOTS_MAX = 64  # unanswered requests of one queue
+REMOTE_SLOT_SECONDS = 1.0  # an unreachable datacenter does not answer at all
 
-Turn = asyncio.Future[None]
+Slot = asyncio.Future[None]
 
 
 class ResumeQueue:
-    """The watches of one kind that have lost the agent. `turn_seconds`: the longest turn, or None.
+    """The watches of one kind that have lost the agent. `slot_seconds`: the longest slot, or None.
 
     While the agent is away, one of them at a time tries to reach it. The others have no timer.
     """
 
-    def __init__(self, noun: str, turn_seconds: float | None) -> None:
+    def __init__(self, noun: str, slot_seconds: float | None) -> None:
         self.loop = asyncio.get_running_loop()
         self.outage = watch_outage(noun)
-        self.turn_seconds = turn_seconds
-        self._waiting = OrderedDict[Turn, float]()  # with the time at which its watch was made
-        self._running: set[Turn] = set()
+        self.slot_seconds = slot_seconds
+        self._waiting = OrderedDict[Slot, float]()  # with the time at which its watch was made
+        self._running: set[Slot] = set()
         self._failures = 0
         self._is_paused = False
 
-    def ask(self, made_at: float) -> Turn:
-        """Return a future that is done when its turn begins. You must call `end` in any case."""
-        turn = self.loop.create_future()
-        self._waiting[turn] = made_at
+    def ask(self, made_at: float) -> Slot:
+        """Return a future that is done when its slot begins. You must call `end` in any case."""
+        slot = self.loop.create_future()
+        self._waiting[slot] = made_at
         self._admit()
-        return turn
+        return slot
 
-    def is_running(self, turn: Turn) -> bool:
-        """Return whether a turn has begun, and not ended."""
-        return turn in self._running
+    def is_running(self, slot: Slot) -> bool:
+        """Return whether a slot has begun, and not ended."""
+        return slot in self._running
 
-    def end(self, turn: Turn) -> None:
-        """End a turn, or the wait for it."""
+    def end(self, slot: Slot) -> None:
+        """End a slot, or the wait for it."""
         if self.loop.is_closed():  # none of its tasks will run again
             return
-        self._waiting.pop(turn, None)
-        self._running.discard(turn)
-        if not turn.done():
-            turn.set_result(None)
+        self._waiting.pop(slot, None)
+        self._running.discard(slot)
+        if not slot.done():
+            slot.set_result(None)
         self._admit()
 
     def back_off(self) -> None:
-        """Pause after a failed attempt, and then begin only one turn at a time."""
+        """Pause after a failed attempt, and then begin only one slot at a time."""
         if not self._is_paused:
             self._is_paused = True
             self.loop.call_later(pause_before(self._failures), self._end_pause)
@@ -79,12 +79,12 @@ class ResumeQueue:
         self._admit()
 
     def _admit(self) -> None:
-        most = 0 if self._is_paused else 1 if self._failures else TURNS_MAX
+        most = 0 if self._is_paused else 1 if self._failures else SLOTS_MAX
         while self._waiting and len(self._running) < most:
-            turn, _ = self._waiting.popitem(last=False)
-            if not turn.cancelled():
-                self._running.add(turn)
-                turn.set_result(None)
+            slot, _ = self._waiting.popitem(last=False)
+            if not slot.cancelled():
+                self._running.add(slot)
+                slot.set_result(None)
 
 
 class ResumeQueues:
@@ -105,6 +105,6 @@ class ResumeQueues:
         kind = progress.noun, repr(dc), services is None, topics == [LOGOUT_TOPIC]
         key = asyncio.get_running_loop(), kind
         if (queue := self._queues.get(key)) is None:
-            turn_seconds = None if dc is None else REMOTE_TURN_SECONDS
-            queue = self._queues[key] = ResumeQueue(progress.noun, turn_seconds)
+            slot_seconds = None if dc is None else REMOTE_SLOT_SECONDS
+            queue = self._queues[key] = ResumeQueue(progress.noun, slot_seconds)
         return queue

@@ -14,7 +14,7 @@ from discoagent.doors.xds.session import Session
 from discoagent.doors.xds.transport import Clients, Stream
 
 GATHER_SECONDS = 0.05  # after a change, for which further ones are collected
-TURN_SECONDS = 0.01  # of sending, before other tasks get their turn
+SLICE_SECONDS = 0.01  # of sending, before other tasks may run
 RETRY_SECONDS = 0.05  # while nothing may be sent
 REVIEW_SECONDS = 1.0  # between two looks at what has ended without an event
 RENEW_REVIEWS = 15  # between two reports of a trouble that lasts
@@ -52,7 +52,7 @@ class Dispatcher:
         self.wake(stream)
 
     def wake(self, stream: Stream) -> None:
-        """Give a stream a turn to send what is due."""
+        """Give a stream a slice to send what is due."""
         self._due[stream] = None
         self._has_due.set()
 
@@ -112,7 +112,7 @@ class Dispatcher:
         self._apply_changes()  # or Envoy could get only a part of the clusters
 
     async def _send_for_a_turn(self) -> None:
-        end = time.monotonic() + TURN_SECONDS
+        end = time.monotonic() + SLICE_SECONDS
         while self._due and time.monotonic() < end:
             if not self._clients.make_room():
                 await asyncio.sleep(RETRY_SECONDS)

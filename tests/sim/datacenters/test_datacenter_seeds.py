@@ -67,7 +67,7 @@ def test_worlds_with_more_busy_views_than_a_window_holds(failing: Failing) -> No
 @pytest.mark.parametrize("failing", Failing)
 @pytest.mark.parametrize("worlds", [1, in_soak(50)])
 def test_worlds_whose_views_are_built_in_parts(failing: Failing, worlds: int, monkeypatch) -> None:
-    monkeypatch.setattr(limits, "TURN_ENTRIES", 1)
+    monkeypatch.setattr(limits, "SLICE_ENTRIES", 1)
     monkeypatch.setattr(limits, "TICK_CLOCKS", 4)
     monkeypatch.setattr(exporter, "NAMES_AT_ONCE", 1)
     withheld, release = set(), Table.release

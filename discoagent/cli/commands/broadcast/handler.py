@@ -1,7 +1,7 @@
 """Runs the CMD of `listen` for one message.
 
 CMD has a process group of its own. It is usually a script, and a signal to the shell alone would
-leave behind the program for which that waits.
+leave behind the shell's child.
 """
 
 import os
