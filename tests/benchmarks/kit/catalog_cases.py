@@ -77,7 +77,8 @@ def http_cases() -> Iterator[Case]:
     # Each change is sent to every node.
     yield Case("register, deregister", ALL, ("http", "agent"), _registration)
     yield Case("WebSocket: join a topic", ALL, ("http", "agent"), _web_socket)
-    yield Case("Envoy polls all services", ALL, ("http",), _envoy_polls)
+    yield Case("Envoy polls 8 services", ONE, ("http",), _envoy_polls_some)
+    yield Case("Envoy polls all services, without a cache", ALL, ("new http",), _envoy_polls_all)
 
 
 def _over_tls(world: World) -> Step:
@@ -108,9 +109,21 @@ def _small_services(world: World) -> list[str]:
     return [f"s{it}" for it in range(world.size * 2 // 5)]
 
 
-def _envoy_polls(world: World) -> Step:
-    body = {"resource_names": _small_services(world)}
+def _envoy_polls_some(world: World) -> Step:
+    body = {"resource_names": _small_services(world)[:8]}
     return partial(world.http.ask, "/v3/discovery:endpoints", "POST", body)
+
+
+def _envoy_polls_all(world: World) -> Step:
+    """Only the smaller catalog would fit into the cache, and that would look like growth."""
+    door = world.new_http("from discoagent.doors import instances; instances.UNPACKED_MAX = 0")
+    body = {"resource_names": _small_services(world)}
+    return partial(door.ask, "/v3/discovery:endpoints", "POST", body)
+
+
+def _all_checks(world: World) -> Step:
+    """The lists of earlier cases would leave no room for this one in the larger catalog."""
+    return partial(world.new_http().ask, "/v1/health/state/any")
 
 
 def consul_cases() -> Iterator[Case]:
@@ -126,10 +139,11 @@ def consul_cases() -> Iterator[Case]:
         yield _get(ALL, f"/v1/{path}", changed="s2/i4")
     yield _get(ALL, "/v1/catalog/services", changed="s2/i4")
     for path in (
-        *("health/service/large", "health/service/large?pretty", "health/state/any"),
+        *("health/service/large", "health/service/large?pretty"),
         *("catalog/nodes", "agent/members", "agent/self", "agent/services", "catalog/node/a"),
     ):
         yield _get(ALL, f"/v1/{path}")
+    yield Case("/v1/health/state/any", ALL, ("new http",), _all_checks)
     yield _get(ALL, "/v1/agent/checks", "http", "agent")
 
 
