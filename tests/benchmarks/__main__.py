@@ -39,6 +39,7 @@ OPTIONS = {
     "links": ("cases", "seconds"),
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
+    "deaths": ("baseline",),
     "overload": ("baseline",),
     "scale": ("baseline",),
     "stalls": ("cases", "seconds"),

@@ -17,10 +17,12 @@ from tests.benchmarks import (
     consul,
     containers,
     crowd,
+    deaths,
     flood,
     forgetting,
     interfaces,
     lifetimes,
+    logouts,
     lost_agents,
     memory,
     mesh,
@@ -118,6 +120,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     ),
     "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),
     "forgetting": (partial(forgetting.main, peers=2, seconds=0.1), ["1 of 2 peers", "stall"]),
+    "logouts": (
+        partial(logouts.main, standing=5, tabs=4, rounds=1),
+        ["closed sockets and callbacks", "until messages flow"],
+    ),
     "turns": (
         partial(turns.main, peers=3, instances=40, hosts=4, seconds=0.2),
         ["among 3 peers", "4 services", "10 services", "flags for each turn"],
@@ -207,6 +213,17 @@ def test_the_benchmark_of_lost_agents(capsys):
         "20.0",
         "0.0",
     ]
+
+
+@pytest.mark.soak
+def test_the_benchmark_of_deaths(capsys):
+    deaths.main(nodes=20, settle=0.5)
+
+    printed = capsys.readouterr().out
+    if "a right to unshare" in printed:
+        pytest.skip("needs a network namespace")
+    for program in ("agent", *deaths.DOORS):
+        assert f"{program}: longest stall" in printed
 
 
 @pytest.mark.soak

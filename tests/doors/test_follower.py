@@ -212,3 +212,22 @@ def test_a_death_changes_only_its_own_member(monkeypatch):
     members, index = follower.members, follower.index
     follower._take_death("n3")  # for its next instance
     assert (follower.members is members, follower.index) == (True, index)
+
+
+def test_other_tasks_run_between_the_batches_of_a_backlog(agent):
+    async def scenario(follower, _):
+        passes, taken_in = 0, []
+        follower.subscribe(lambda _: taken_in.append(passes))
+        with agent.raw() as raw:  # this blocks the loop, so the batches wait together
+            watch = raw.watch("backlog")
+            watch.present()
+            for number in range(3):
+                raw.register("backlog", id=str(number))
+                next(watch)
+            raw.ask("ping")
+            while len(taken_in) < 3:
+                passes += 1
+                await asyncio.sleep(0)
+        assert len(set(taken_in)) > 1
+
+    follow(agent.socket, scenario)

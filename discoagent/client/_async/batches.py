@@ -1,4 +1,4 @@
-"""Operations for presence servers, which run only on asyncio. Not part of the public API.
+"""Operations for presence servers and doors, which run only on asyncio. Not part of the public API.
 
 These are functions because methods of the client, its watches or its handles would be public.
 """
@@ -22,6 +22,11 @@ def has_backlog(watch: AsyncWatchBase[Any]) -> bool:
     """Return whether a watch has unread events or replies. An empty `poll(0)` costs a timer."""
     stream = watch._stream
     return bool(watch._progress.ready or (stream is not None and stream.has_replies()))
+
+
+def is_between_batches(watch: AsyncWatchBase[Any]) -> bool:
+    """Return whether a watch has read a whole batch, and the next one has already arrived."""
+    return not watch._progress.ready and has_backlog(watch)
 
 
 def ready_events(watch: AsyncWatchBase[Any]) -> Iterator[Any]:
