@@ -181,9 +181,25 @@ def assert_a_hung_copy_holds_no_client(host):
     run(host, f"{kill} STOP", curl, f"{kill} CONT")
 
 
+def name_the_door_in_units(host, find_units):
+    """Otherwise `db` would stop with Consul, and the next start of `caller` would start it."""
+    for name, relation in {"db": "Requires", "caller": "Wants", "nginx": "After"}.items():
+        text = f"[Unit]\n{relation}=consul.service\n"
+        run(host, f"mkdir -p /etc/systemd/system/{name}.service.d")
+        host.write(f"/etc/systemd/system/{name}.service.d/registry.conf", text)
+    run(host, "systemctl daemon-reload")
+
+    found = host.check(*ENVIRONMENT, "sh", "-ec", find_units)
+    assert re.search(r"caller\.service$", found, re.MULTILINE)
+    for file in re.findall(r"^(/\S+):\w+=consul.service$", found, re.MULTILINE):
+        host.write(file, "[Unit]\nWants=discoagent-http.service\nAfter=discoagent-http.service\n")
+    run(host, "systemctl daemon-reload")
+    assert "discoagent-http.service" in host.property("After", "nginx")
+
+
 def move(hosts, callers):
     (start_doors,) = blocks(GUIDE, "1. Run both")
-    stop_consul, take_ports = blocks(GUIDE, "4. Stop Consul")
+    find_units, stop_consul, take_ports = blocks(GUIDE, "4. Stop Consul")
     nginx, to_beside, to_direct, remove = blocks(GUIDE, "Programs with one address for Consul")
     for host in hosts:
         create(host, "beside-consul.toml")
@@ -202,8 +218,10 @@ def move(hosts, callers):
     until(lambda: not any(map(has_old_workers, hosts)), "the queries to leave Consul", DEADLINE)
 
     for host in reversed(hosts):
+        name_the_door_in_units(host, find_units)
         run(host, stop_consul)
         callers.restart(NGINX, hosts[1])
+    assert {it.property("MainPID", "consul") for it in hosts} == {"0"}
     for host in hosts:
         swap(host, take_ports + to_direct)
         callers.restart(NGINX, hosts[1])

@@ -8,12 +8,13 @@ import signal
 import aiohttp
 import pytest
 
+from discoagent.aio import AsyncDisco
 from discoagent.model.check import CHECK_HEADER
 from tests.agent.harness import scratch_directory
 from tests.doors.door import Host, HttpDoor
 from tests.doors.presence.presence_socket import connected
 from tests.phoenix.sockets import OK, error
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.thorough
 
@@ -229,6 +230,35 @@ async def test_metas_end_with_the_door(host, ending):
         await until(lambda: not host.disco.presence("ending"))
 
         assert door.code() == (0 if ending == signal.SIGTERM else -ending)
+
+
+async def test_a_restart_of_the_door_is_a_leave_that_a_grace_period_hides(host):
+    async def first_events(watch, count):
+        return [(it.kind, it.key) for it in [await anext(watch) for _ in range(count)]]
+
+    async with (
+        AsyncDisco(host.agent.socket, timeout=DEADLINE) as disco,
+        disco.watch_keys("upgrade") as plain,
+        disco.watch_keys("upgrade", grace=2 * DEADLINE) as patient,
+    ):
+        for watch in (plain, patient):
+            assert (await anext(watch)).kind == "synced"
+        for run in ("before", "after"):
+            with HttpDoor(host.agent.socket) as door:
+                async with connected(door) as client:
+                    await client.join("upgrade", broadcasts=True)
+                    await track(client, "upgrade", "1", "ann")
+                    await disco.broadcast("upgrade", run)
+                    assert await client.message() == (run, {})  # neither `missed` nor "between"
+                    door.signal(signal.SIGTERM)
+                    await client.close_code()
+                assert door.code() == 0
+            await until(lambda: not host.disco.presence("upgrade"))
+            await disco.broadcast("upgrade", "between")
+        await disco.track("upgrade", "marker")
+
+        assert await first_events(plain, 4) == [("online", "ann"), ("offline", "ann")] * 2
+        assert await first_events(patient, 2) == [("online", "ann"), ("online", "marker")]
 
 
 async def test_a_restart_of_the_agent_causes_no_diff():
