@@ -10,7 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import pytest
@@ -24,7 +24,7 @@ from tests.waiting import DEADLINE, wait_until
 
 pytestmark = [
     pytest.mark.doors,
-    pytest.mark.skipif(bool(lacks := missing("node")), reason=f"missing: {lacks}"),
+    pytest.mark.skipif(bool(lacks := missing("node", "haproxy")), reason=f"missing: {lacks}"),
 ]
 
 NODE_SERVER = """
@@ -62,6 +62,40 @@ for (;;) {
   await new Promise((resolve) => setTimeout(resolve, 20));
 }
 """
+# These answer slowly, so that each stop meets open requests. They get their port in PORT.
+NODE_SERVICE = """
+const answer = (_, response) => setTimeout(() => response.end(`node ${process.env.PORT}`), 20);
+const server = require("node:http").createServer(answer).listen(process.env.PORT);
+process.on("SIGTERM", () => server.close());
+"""
+GO_SERVICE = """
+package main
+import ("context"; "fmt"; "net/http"; "os"; "os/signal"; "syscall"; "time")
+func main() {
+    stop, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+    http.HandleFunc("/", func(response http.ResponseWriter, _ *http.Request) {
+        time.Sleep(20 * time.Millisecond)
+        fmt.Fprint(response, "go ", os.Getenv("PORT"))
+    })
+    server := http.Server{Addr: ":" + os.Getenv("PORT")}
+    go server.ListenAndServe()
+    <-stop.Done()
+    server.Shutdown(context.Background())
+}
+"""
+NODE_CALLER = "for (;;) { RECIPE console.log(response.status, await response.text()); }"
+GO_CALLER = """
+package main
+import ("fmt"; "io"; "log"; "net/http")
+func main() {
+    for {
+        RECIPE
+        if err != nil { log.Fatal(err) }
+        body, _ := io.ReadAll(response.Body)
+        fmt.Println(response.StatusCode, string(body))
+    }
+}
+"""
 
 
 def recipe(heading, language):
@@ -90,14 +124,14 @@ def node_program(host, source):
     return ["node", "program.mjs"]
 
 
-def go_program(host, source):
+def go_program(host, source, name="program"):
     if shutil.which("go") is None:
         pytest.skip("missing: ['go']")
-    (host.directory / "program.go").write_text(source)
+    (host.directory / f"{name}.go").write_text(source)
     offline = {"CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOPROXY": "off"}
-    argv = ["go", "build", "program.go"]
+    argv = ["go", "build", f"{name}.go"]
     subprocess.run(argv, cwd=host.directory, env=os.environ | offline, check=True)
-    return ["./program"]
+    return [f"./{name}"]
 
 
 @contextmanager
@@ -241,3 +275,47 @@ def test_npm_test_runs_beside_an_empty_cluster(host):
     with start(host, "sh", "-c", recipe("Test with `discoctl dev`", "sh")) as tests:
         assert tests.code() == 9, tests.lines
         assert "orders/orders-80@dev-1" in tests.lines
+
+
+@pytest.mark.release_only
+@pytest.mark.timeout(10 * DEADLINE)
+def test_services_in_both_languages_are_deployed_under_calls_from_both(host):
+    host.lab.name_addresses(1, [("127.0.0.1", "orders.localhost")])
+    (host.directory / "server.js").write_text(NODE_SERVICE)
+    programs = {"node": "node server.js", "go": go_program(host, GO_SERVICE, "server")[0]}
+    callers = [
+        build(host, frame.replace("RECIPE", recipe("Call a service", language)))
+        for language, frame, build in (
+            ("js", NODE_CALLER, node_program),
+            ("go", GO_CALLER, go_program),
+        )
+    ]
+    with ExitStack() as stack:
+        dev = stack.enter_context(start(host, "discoctl", "dev", "1", "--no-demo", "--proxy"))
+        socket = dev.line("DISCO_SOCKET=(.*)")[1]
+        dev.line("^ready$")
+
+        def run(language, port):
+            command = recipe("Start a service", "sh").replace("8080", port)
+            command = command.replace("node server.js", programs[language])
+            service = start(host, "sh", "-c", f"exec {command}", DISCO_SOCKET=socket, PORT=port)
+            return stack.enter_context(service)
+
+        def stop(program):
+            program.signal(signal.SIGTERM)
+            assert program.code() == 0, program.lines
+
+        old = {"node": run("node", "8080"), "go": run("go", "8081")}
+        wait_until(lambda: host.inside(partial(get, 8400, "/orders/")).startswith(tuple(old)))
+        loads = [stack.enter_context(start(host, *it)) for it in callers]
+        for language, former, port in (("node", "8080", "8082"), ("go", "8081", "8083")):
+            run(language, port)
+            for load in loads:
+                load.line(f"{language} {former}")
+                load.line(f"{language} {port}")
+            stop(old[language])
+        for load in loads:
+            load.line("^200 ", after=len(load.lines) + 10)
+            load.kill()
+            assert {it.split()[0] for it in load.lines} == {"200"}
+        stop(dev)
