@@ -12,7 +12,7 @@ from tests.lab.documented import ENVIRONMENT, block
 from tests.lab.installed import installed, program
 from tests.lab.netlab import NetLab
 from tests.lab.packages import download, unpack_in
-from tests.lab.waiting import DEADLINE
+from tests.lab.waiting import DEADLINE, until
 from tests.manual.documents import MANUAL
 
 PAGE = MANUAL / "autoscaling.md"
@@ -52,7 +52,7 @@ for word; do case $word in
     *.InstanceId) column=1 ;;
     *.PrivateIpAddress) column=2 ;;
 esac; done
-[ ! -e /srv/slow ] || sleep 3
+while [ -e /srv/slow ]; do sleep 1; done
 grep -E " $cluster ($(echo "$states" | tr , '|'))$" {API}/instances | cut -d' ' -f$column
 """
 LIST_INSTANCES = f"""#!/bin/sh -e
@@ -76,10 +76,11 @@ IMAGE = dict(re.findall(r"(?ms)^```\w+\n# (/etc/\S+)\n(.*?)^```", PAGE.read_text
     "/usr/local/bin/list-instances": LIST_INSTANCES,
     "/usr/local/bin/patch": "#!/bin/sh\nuntil [ -e /run/go ]; do sleep 1; done; touch /srv/done\n",
 }
+PUBLIC_ADDRESS = "203.0.113.9"
 # Both ends are in the host, so this route leads nowhere.
-ADD_PUBLIC_CARD = """
+ADD_PUBLIC_CARD = f"""
 ip link add public type veth peer name nowhere
-ip address add 203.0.113.9/24 dev public
+ip address add {PUBLIC_ADDRESS}/24 dev public
 ip link set public up; ip link set nowhere up
 ip route add default via 203.0.113.1
 """
@@ -154,8 +155,13 @@ class Cloud:
         host.check("systemctl", "set-default", "graphical.target")
         if is_public:
             host.check("sh", "-ec", f"{ADD_PUBLIC_CARD}touch /srv/slow")
-        self._set_state(number, "running")
+        self._set_state(number, "pending" if is_public else "running")  # or a peer might call first
         host.reboot()
+        if is_public:  # `list-hosts` answers only when the gate has asked the agent
+            until(lambda: host.has_process("converged"), "the gate")
+            assert host.told("status")["advertise"] == f"{PUBLIC_ADDRESS}:7800"
+            self._set_state(number, "running")
+            host.path("/srv/slow").unlink()
         return host
 
     def passes_gate(self, number):

@@ -9,7 +9,7 @@ import re
 import shlex
 import shutil
 import subprocess
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import pytest
@@ -321,7 +321,7 @@ def test_the_play_reboots_one_host_at_a_time_also_after_a_failure_and_ctrl_c(tmp
         reboot_only = re.sub(r".*install-patches\n", "", PLAY).replace("--for 30m", "--for 10s")
         it.servers["h3"].check(*BY_NAME, "discoctl", "maint", "on", "--wait-turn", *FLOORS.split())
         controller.start(reboot_only)
-        until(lambda: runs(first, "--wait-turn"), "the play to wait")
+        until(lambda: first.has_process("--wait-turn"), "the play to wait")
         controller.interrupt()
         assert controller.outcome()[0]
         it.servers["h3"].check(*BY_NAME, "discoctl", "maint", "off", "--node-only")
@@ -334,15 +334,6 @@ def test_the_play_reboots_one_host_at_a_time_also_after_a_failure_and_ctrl_c(tmp
         code, said = controller.outcome()
         assert (code, it.boots) == (0, sorted(it.servers)), said
         assert it.lines(PATCHED) == dict.fromkeys(it.servers, 1)
-
-
-def runs(host, argument):
-    """Return whether a process of a host has this argument."""
-    for file in host.path("/proc").glob("[0-9]*/cmdline"):
-        with suppress(OSError):
-            if argument.encode() in file.read_bytes().split(b"\0"):
-                return True
-    return False
 
 
 def test_the_maintenance_lasts_until_systemd_has_stopped_a_unit():
