@@ -184,7 +184,7 @@ def test_containers() -> None:
         host.check("systemd-run", python(), "/opt/engine/main.py")
 
         (box,) = until(lambda: host.told("list"), "the container")
-        assert (box["id"], box["owner"]["uid"]) == ("box", int(host.check("id", "-u", "nobody")))
+        assert (box["id"], box["owner"]["uid"]) == ("box", 0)
         follows = "discoagent-containers follows the engine"
         assert follows in host.ctl("doctor").stdout
         hang_up(host, "discoagent-containers")
