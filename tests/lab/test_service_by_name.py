@@ -38,6 +38,12 @@ pytestmark = [pytest.mark.lab, pytest.mark.release_only, pytest.mark.timeout(1_5
 NODE, PROGRAMS = "/opt/node/bin/node", "/opt/programs"
 WEB = (ROOT / "examples/systemd/web.service").read_text(encoding="utf-8")
 WEB = WEB.replace("python3 -m http.server", f"{NODE} {PROGRAMS}/server.js")
+# Until the process has ended, the kernel still accepts connections for it.
+KILL_SERVER = """
+pid=$(ss -Hltnp sport = :8080 | grep -o 'pid=[0-9]*' | cut -d= -f2)
+kill -9 $pid
+while [ -e /proc/$pid ]; do sleep 0.01; done
+"""
 BY_HOST, BY_PATH = "http://web.localhost:8400", "http://127.0.0.1:8400/web"
 CALLERS = {
     "node": f"{NODE} {PROGRAMS}/caller.mjs {BY_HOST}",
@@ -59,6 +65,7 @@ class Site:
 
     def start_caller(self, name, command):
         output = f"-p StandardOutput=append:/run/calls.{name}"
+        self.caller.write(f"/run/calls.{name}", "")
         self.caller.do(f"systemd-run -q -u call-{name} --uid nobody {output} {command}")
 
     def calls(self, name):
@@ -129,7 +136,7 @@ def site(packages, directory):
             host.do("systemctl enable --now discoagent web")
         first.do("discoctl wait web --count 2")
         add_debian_packages(first, "libnss-myhostname")
-        assert first.do(ENABLE.replace("orders", "web")).endswith(("h2", "h3"))
+        assert first.sh(ENABLE.replace("orders", "web")).stdout.endswith(("h2", "h3"))
         made = Site(lab, first, dict(zip(("h2", "h3"), others, strict=True)))
         for name, command in CALLERS.items():
             made.start_caller(name, command)
@@ -148,7 +155,7 @@ def test_no_call_fails_or_runs_twice(tmp_path_factory, tmp_path):
         add_services(it)
         upgrade(it)
 
-        h2.do("kill -9 $(ss -Hltnp sport = :8080 | grep -o 'pid=[0-9]*' | cut -d= -f2)")
+        h2.do(KILL_SERVER)
         it.loses_only_calls_in_flight("h2", "h3")
         it.lab.isolate(3)
         it.loses_only_calls_in_flight("h2")

@@ -61,6 +61,10 @@ def findings(host):
     ]
 
 
+def log(host):
+    return host.check("journalctl", "-o", "cat", "-t", HAPROXY)
+
+
 def has_finding(host, text):
     return until(lambda: any(text in it for it in findings(host)), f"doctor to say {text!r}")
 
@@ -107,11 +111,14 @@ def test_the_life_of_the_units():
         host.told("register", "other", "--static", "--port=8080")
         until(lambda: call(host, "/other/") == "200", "a new service")
         assert host.property("MainPID", HAPROXY) == master
+        host.told("register", "other", "--static", "--port=8081")  # it refuses connections
+        until(lambda: call(host, "/other/") == "200" and "8081 is DOWN" in log(host), "an ejection")
+        assert [it for it in ("maintenance", "registered", "to:web") if it in log(host)] == []
 
         with host.without_agent():
-            host.check("systemctl", "kill", "-sKILL", HAPROXY)
+            host.check("sh", "-c", f"kill -KILL $(cat /proc/{master}/task/{master}/children)")
+            until(lambda: host.property("MainPID", HAPROXY) != master, "its master to end")
             until(lambda: call(host) == "200", "haproxy to restart from its file")
-            assert host.property("MainPID", HAPROXY) != master
 
         host.check("systemctl", "enable", "caller")
         host.reboot()
