@@ -28,6 +28,7 @@ from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
 SIZES = ((300, 10), (10, 10), (300, 100), (3_000, 10))  # services, and instances of each
+SETTLE_SECONDS = 35  # for the first check of each server
 MIB = 1024 * 1024
 COMMON = """
 global
@@ -44,7 +45,7 @@ ANSWERING = "    http-request return status 200\n"
 PLAIN = "    option http-server-close\n    option http-pretend-keepalive\n"
 
 
-def main(*, sizes=SIZES, changes=30, interval=1.0, calls=2_000):
+def main(*, sizes=SIZES, changes=30, interval=1.0, calls=2_000, settle=SETTLE_SECONDS):
     title(f"proxy: a change each {interval:g} s")
     if problem := haproxy_problem():
         row("the proxy", problem)
@@ -52,7 +53,7 @@ def main(*, sizes=SIZES, changes=30, interval=1.0, calls=2_000):
     first = None
     for services, each in sizes:
         name = f"{services:,} services of {each}"
-        with _proxy(services, each) as (proxy, disco):
+        with _proxy(services, each, settle) as (proxy, disco):
             moves = _moves(disco, services)
             pids, reloads = _pids(proxy), proxy.reloads
             idle = _seconds(pids, lambda: pause(interval), changes // 3 + 1)
@@ -76,11 +77,11 @@ def main(*, sizes=SIZES, changes=30, interval=1.0, calls=2_000):
                 at_most("reloads", reloads, 0),
             )
             if is_first:
-                _calls(proxy, disco, calls)
+                _calls(proxy, disco, calls, settle)
 
 
 @contextmanager
-def _proxy(services, each):
+def _proxy(services, each, settle):
     with (
         Cluster("a", settings=STEADY) as cluster,
         Disco(cluster["a"].socket, timeout=10 * DEADLINE) as disco,
@@ -96,6 +97,7 @@ def _proxy(services, each):
         for _ in range(2):  # the feeder compares the whole file once
             service, port = next(_moves(disco, 1, free_port()))
             wait_until(lambda s=service, p=port: _is_enabled(proxy, s, p))
+        pause(settle)
         yield proxy, disco
 
 
@@ -133,7 +135,7 @@ def _effect(proxy, moves, interval):
     return time.monotonic() - began
 
 
-def _calls(proxy, disco, calls):
+def _calls(proxy, disco, calls, settle):
     with ExitStack() as undo:
 
         def start(name, threads, lines):
@@ -160,7 +162,7 @@ def _calls(proxy, disco, calls):
         proxy.wait_for("called", ports)
         ours, theirs = caller(proxy.port), caller(plain_port)
         pids = [int(proxy.worker()), plain]
-        pause(2)  # for the feeder's comparison with the new worker
+        pause(settle)
         before = [ran(it) for it in pids]
         pair = in_turns(5, calls, ours, theirs)
         used, floor = (

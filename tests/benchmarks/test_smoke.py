@@ -56,7 +56,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ["a registered process", "the child of `run`", "the wrapper of `run`", "50 entries"],
     ),
     "proxy": (
-        partial(proxy.main, sizes=((2, 3),), changes=1, interval=0.1, calls=5),
+        partial(proxy.main, sizes=((2, 3),), changes=1, interval=0.1, calls=5, settle=0),
         ["proxy: a change"],
     ),
     "balancing": (

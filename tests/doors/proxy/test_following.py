@@ -83,6 +83,19 @@ def test_a_new_service_takes_one_reload_which_fails_no_call():
         proxy.feeder.line(f"{RELOADED}, because {new} is a new service")
 
 
+def test_an_instance_gets_no_connection_without_a_call():
+    """haproxy runs checks when it starts, and when a server is added."""
+    with world() as proxy:
+        name, *servers = proxy.service(200, 200)
+        proxy.register(name, (added := proxy.server()).port)
+        proxy.wait_for(name, [it.port for it in (*servers, added)])
+        proxy.reload()
+        wait_until(lambda: ",L4OK," in proxy.ask("show stat"))
+        proxy.spread(name, 60)
+
+        assert sum(it.connections for it in (*servers, added)) == 60
+
+
 def test_after_a_reload_an_idle_connection_gets_one_call_by_the_old_list():
     with world() as proxy:
         name, sick, *sound = proxy.service(500, 200, 200)

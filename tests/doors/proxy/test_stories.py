@@ -16,11 +16,11 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 
-# haproxy probes some servers when it starts, so all that it may call are on loopback.
 NAMES = [
     *(".", "..", "-", "_", "0", "1", "call", "global", "backend", "server", "main", "localhost"),
     *("all", "to", "a.localhost", "A", "a", "check", "weight", "x" * 128, "X" * 128, "a..b"),
 ]
+# All that haproxy could call are on loopback.
 ADDRESSES = [
     *("127.0.0.1", "127.0.0.2", "127.255.255.254", "::1", "0:0:0:0:0:0:0:1", "::ffff:127.0.0.3"),
     *("::ffff:7f00:3", "::ffff:0.0.0.0", "::1%lo", "::1%a b", "::1%\nbackend x", "::1%;shutdown"),

@@ -22,9 +22,11 @@ WEIGHT_MAX = 256  # haproxy's limit
 WEIGHT_EVEN = 16  # with smaller weights, `balance random` is uneven; larger ones cost memory
 # By weight, but not to an instance with 1.5 times its share of the open calls, such as a hung one.
 BALANCE = "    balance random(1)\n    hash-balance-factor 150\n"
-# Only errors of real calls eject a server, and only an ejected one is probed, until it returns.
+# Only errors of real calls eject a server, and only a check can bring it back. That check goes to
+# the proxy's own port, and so is just a timer: haproxy runs all checks after each reload, and each
+# host would then connect to each instance of the cluster.
 EJECTION = (
-    "check inter 24h fastinter 1s downinter 1s fall 1 rise 10 "
+    "check addr 127.0.0.1 port {port} inter 24h fastinter 10s downinter 10s fall 1 rise 1 "
     "observe layer7 error-limit 3 on-error mark-down"
 )
 
@@ -88,7 +90,7 @@ def server_weights(instances: Iterable[Instance]) -> dict[tuple[int, str], int]:
     return {it: max(1, round(weights[it] * scale)) for it in sorted(weights)}
 
 
-def backends(service: str, instances: Iterable[Instance]) -> dict[str, str]:
+def backends(service: str, instances: Iterable[Instance], ejection: str) -> dict[str, str]:
     """Return the text of a service's two backends: `to:` ejects servers, and `all:` does not."""
     weights = server_weights(instances)
     total, ejecting, plain = sum(weights.values()), [BALANCE], ["    balance roundrobin\n"]
@@ -97,7 +99,7 @@ def backends(service: str, instances: Iterable[Instance]) -> dict[str, str]:
         # The others could not take the load of a server with most of the weight. It gets another
         # name, because the runtime API cannot change the options of a server.
         is_main = 2 * weight > total
-        ejecting.append(f"    server {f'main:{server}' if is_main else f'{server} {EJECTION}'}\n")
+        ejecting.append(f"    server {f'main:{server}' if is_main else f'{server} {ejection}'}\n")
         plain.append(f"    server {server}\n")
     texts = {f"to:{service}": ejecting, f"all:{service}": plain}
     return {name: f"\nbackend {name}\n{''.join(lines)}" for name, lines in texts.items()}
@@ -110,11 +112,18 @@ class Configuration(Source):
     """
 
     def __init__(
-        self, fixed: str, instances: WatchedInstances, node: str, report: Callable[[str], None]
+        self,
+        fixed: str,
+        instances: WatchedInstances,
+        *,
+        port: int,
+        node: str,
+        report: Callable[[str], None],
     ) -> None:
         super().__init__()
         self.used_services = True
         self._fixed = fixed
+        self._ejection = EJECTION.format(port=port)
         self._instances = instances
         self._node = node
         self._report = report
@@ -153,7 +162,7 @@ class Configuration(Source):
     def _put(self, service: str, snapshot: Snapshot | None) -> None:
         if snapshot is not None:
             self._snapshots[service] = snapshot
-            self._backends |= backends(service, snapshot.instances)
+            self._backends |= backends(service, snapshot.instances, self._ejection)
         elif self._snapshots.pop(service, None):
             del self._backends[f"to:{service}"], self._backends[f"all:{service}"]
 

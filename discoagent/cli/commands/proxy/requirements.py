@@ -3,10 +3,10 @@
 import errno
 import os
 import re
-import shutil
 import socket
 import subprocess
 from contextlib import suppress
+lazy import shutil  # it loads libraries of compression, unless the feeder has hidden them
 
 from discoagent.system.extras import numbers
 
