@@ -21,7 +21,7 @@ OPEN_CALLS_MAX = 8_000  # of one service
 WEIGHT_MAX = 256  # haproxy's limit
 WEIGHT_EVEN = 16  # with smaller weights, `balance random` is uneven; larger ones cost memory
 # By weight, but not to an instance with 1.5 times its share of the open calls, such as a hung one.
-BALANCE = "    balance random(1)\n    hash-balance-factor 150\n"
+BALANCE = "  balance random(1)\n  hash-balance-factor 150\n"
 # Only errors of real calls eject a server, and only a check can bring it back. That check goes to
 # the proxy's own port, and so is just a timer: haproxy runs all checks after each reload, and each
 # host would then connect to each instance of the cluster.
@@ -93,15 +93,20 @@ def server_weights(instances: Iterable[Instance]) -> dict[tuple[int, str], int]:
 def backends(service: str, instances: Iterable[Instance], ejection: str) -> dict[str, str]:
     """Return the text of a service's two backends: `to:` ejects servers, and `all:` does not."""
     weights = server_weights(instances)
-    total, ejecting, plain = sum(weights.values()), [BALANCE], ["    balance roundrobin\n"]
+    total, main, others, plain = sum(weights.values()), [], [], []
     for (port, ip), weight in weights.items():
-        server = f"{ip}:{port} {endpoint(ip, port)} weight {weight}"
-        # The others could not take the load of a server with most of the weight. It gets another
-        # name, because the runtime API cannot change the options of a server.
-        is_main = 2 * weight > total
-        ejecting.append(f"    server {f'main:{server}' if is_main else f'{server} {ejection}'}\n")
-        plain.append(f"    server {server}\n")
-    texts = {f"to:{service}": ejecting, f"all:{service}": plain}
+        server = f"{ip}:{port} {endpoint(ip, port)} weight {weight}\n"
+        plain.append(f"  server {server}")
+        # The others could not take the load of a server with most of the weight, so it is never
+        # ejected. It gets another name, because the runtime API cannot change a server's options.
+        if 2 * weight > total:
+            main.append(f"  server main:{server}")
+        else:
+            others.append(plain[-1])
+    texts = {
+        f"to:{service}": [BALANCE, *main, f"  default-server {ejection}\n", *others],
+        f"all:{service}": ["  balance roundrobin\n", *plain],
+    }
     return {name: f"\nbackend {name}\n{''.join(lines)}" for name, lines in texts.items()}
 
 
