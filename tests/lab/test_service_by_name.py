@@ -197,7 +197,7 @@ def add_services(it):
     it.caller.do(f"systemd-run -q {NODE} {PROGRAMS}/server.js 8080")
     it.servers["h2"].do("discoctl register local --static --address 127.0.0.1 --port 8080")
 
-    assert it.caller.do("curl -sf --retry 20 --retry-delay 1 local.localhost:8400") == "h1"
+    assert it.caller.do("curl -sf local.localhost:8400") == "h1"
     it.is_unharmed()
 
 

@@ -61,6 +61,7 @@ def test_both_forms_of_the_url(proxy, echo, host, sent, seen):
         ("/", "/", "/echo/"),
         ("http://echo.service.disco.internal/x", "/x", "/echo/x"),
         ("http://echo.service.disco.internal:8080/x/", "/x/", "/echo/x/"),
+        ("//echo.service.disco.internal/x", "/x", "/echo/x"),
         ("http://echo.service.disco.internal?q", "/?q", "/echo/?q"),
         ("http://echo.service.disco.internal//example.test", "/example.test", "/echo/example.test"),
         *((it, it, it) for it in ("next", "//example.test/", "http://db.service.disco.internal/")),

@@ -96,17 +96,56 @@ def test_an_instance_gets_no_connection_without_a_call():
         assert sum(it.connections for it in (*servers, added)) == 60
 
 
-def test_after_a_reload_an_idle_connection_gets_one_call_by_the_old_list():
-    with world() as proxy:
-        name, sick, *sound = proxy.service(500, 200, 200)
-        assert proxy.spread(name, 100)[sick.port] == 3
-        with proxy.caller() as idle:
-            idle.call(name)
-            proxy.service(200)
+def test_a_connection_that_was_idle_during_a_reload_follows_later_changes():
+    with world() as proxy, ExitStack() as held:
+        name, former = proxy.service(200)
+        first, second, third = (held.enter_context(proxy.caller()) for _ in range(3))
+        assert {it.call(name).port for it in (first, second, third)} == {former.port}
+        new, breaking = proxy.service("break")
+        proxy.register(name, (successor := proxy.server()).port, id=f"i{former.port}")
+        proxy.wait_for(name, [successor.port])
 
-            assert idle.call(name).port in {it.port for it in (sick, *sound)}
-            assert idle.sock is None
-        assert proxy.spread(name, 100)[sick.port] == 3  # the new process has not ejected it yet
+        assert first.call(name, method="POST").port == successor.port
+        assert second.call(None, f"/{name}/redirect?/x").location == f"/{name}/x"
+        assert (third.call(new, method="POST").status, len(breaking.calls)) == (502, 1)
+        assert (first.sock, second.sock) == (None, None)  # so the old process can end
+
+
+def test_a_reload_forgets_errors():
+    with world() as proxy:
+        name, sick, *_ = proxy.service(500, 200, 200)
+        assert proxy.spread(name, 100)[sick.port] == 3
+        proxy.service(200)
+
+        assert proxy.spread(name, 100)[sick.port] == 3
+
+
+def test_a_call_directly_after_the_first_registration_succeeds():
+    """Each attempt waits for 0.5 s; a slow machine gets more of them."""
+    with world(constants=BRIEFLY, replacements={"delayed) ge 4": "delayed) ge 60"}) as proxy:
+        server = proxy.server()
+        for path in ("/new/x", "/new/again"):
+            proxy.register("new", server.port)
+
+            answer = proxy.call(None, path, "POST", b"x")
+
+            assert (answer.port, "x-discoagent-delayed" in answer.text) == (server.port, False)
+            proxy.disco.deregister(f"new/i{server.port}")
+            proxy.wait_for("new", [])
+        assert server.calls == [("POST", "/x"), ("POST", "/again")]
+
+
+def test_only_the_first_calls_of_an_absent_service_wait():
+    def delays():
+        rows = (it.split(",") for it in proxy.ask("show stat").splitlines())
+        return next(int(it[7]) for it in rows if it[:2] == ["delay", "FRONTEND"])
+
+    with world() as proxy:
+        began = time.monotonic()
+        assert (proxy.call("absent").status, delays()) == (503, 4)
+        assert time.monotonic() - began > 1.9
+
+        assert (proxy.spread("absent", 20), delays()) == ({None: 20}, 4)
 
 
 @pytest.mark.parametrize(

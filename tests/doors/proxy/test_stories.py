@@ -67,7 +67,7 @@ def test_odd_instances_stop_nothing_and_stay_data(seed):
     luck = random.Random(seed)
     with world(constants={"feed.EMPTY_SECONDS": 0.1}) as proxy:
         name, server = proxy.service(200)
-        fixed = proxy.file.read_text().partition("\nbackend ")[0]
+        fixed = proxy.file.read_text().partition("\nbackend to:")[0]
         for _ in range(3):
             for _ in range(120):
                 with suppress(InvalidRequest):
@@ -90,7 +90,7 @@ def test_odd_instances_stop_nothing_and_stay_data(seed):
 
         assert agrees(proxy)
         text = proxy.file.read_text()
-        assert text.partition("\nbackend ")[0] == fixed
+        assert text.partition("\nbackend to:")[0] == fixed
         assert not any(it in text.removeprefix(fixed) for it in (*TEXTS, "invalid"))
         assert not any("it refuses" in it or "fail" in it for it in proxy.feeder.lines)
         proxy.feeder.line("gets no calls, because its address .* is no plain IP address")

@@ -151,7 +151,7 @@ class Proxy:
             return {
                 (it["be_name"], it["srv_addr"], int(it["srv_port"])): int(it["srv_uweight"])
                 for it in servers
-                if it["srv_admin_state"] == "0"
+                if it["srv_admin_state"] == "0" and ":" in it["be_name"]
             }
         return None
 

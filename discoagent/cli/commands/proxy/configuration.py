@@ -10,7 +10,7 @@ from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import override
 
-from discoagent.cli.commands.proxy.haproxy import Layout
+from discoagent.cli.commands.proxy.haproxy import ADMIN_SOCKET, Layout
 from discoagent.cli.commands.render.grace import GracePeriods, Snapshot
 from discoagent.cli.commands.render.source import Source
 from discoagent.cli.views import endpoint
@@ -35,12 +35,13 @@ class _FixedPart(string.Template):
     delimiter = "@"  # haproxy's syntax has `$` and `%`
 
 
-def fixed_part(port: int, admin: Path) -> str:
-    """Return the text before the backends. Its `description` differs if a reload is needed."""
+def fixed_part(port: int, directory: Path) -> str:
+    """Return the text before the services. Its `description` differs if a reload is needed."""
     template = _FixedPart(Path(__file__).with_name("haproxy.cfg.in").read_text(encoding="utf-8"))
     values = {
         "port": port,
-        "admin": shlex.quote(str(admin)),
+        "admin": shlex.quote(str(directory / ADMIN_SOCKET)),
+        "delay": shlex.quote(str(directory / "delay.sock")),
         "bind_ipv6": f"bind [::1]:{port} v6only" if has_ipv6() else "# This host has no ::1.",
         "open_calls_max": OPEN_CALLS_MAX,
     }
