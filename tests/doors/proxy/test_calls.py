@@ -91,8 +91,9 @@ def test_a_foreign_host_is_refused(proxy, echo, host):
     before = len(echo.calls)
     answer = proxy.call(None, "/echo/", headers={"Host": host, "X-Forwarded-For": "10.0.0.1"})
 
-    assert (answer.status, len(echo.calls)) == (421, before)
-    assert "the Host must be" in answer.text
+    assert len(echo.calls) == before
+    if "," not in host or answer.status != 400:  # haproxy 3.0 refuses a comma itself
+        assert (answer.status, "the Host must be" in answer.text) == (421, True)
 
 
 def test_an_instance_at_the_port_of_the_proxy_makes_no_loop(proxy):
