@@ -323,6 +323,8 @@ def test_a_client_that_registers_what_it_has_read_keeps_its_own_weights(host, ow
     read = host.door.ask(f"/v1/agent/service/{name}").json
     assert read["Weights"] == host.door.ask("/v1/agent/services").json[name]["Weights"] == weights
 
-    put(host, "service/register", {"Name": name, "Weights": read["Weights"], "Tags": ["v2"]})
+    del read["ContentHash"]  # Consul refuses these two fields as well
+    read["Name"] = read.pop("Service")
+    put(host, "service/register", read | {"Tags": ["v2"]})
     host.disco.weight_traffic(name, None)
     wait_until(lambda: in_effect() == (own, own))
