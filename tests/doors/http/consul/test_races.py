@@ -99,6 +99,16 @@ def test_a_deregistration_undoes_a_registration_that_has_timed_out(host, path, b
     assert host.put(0, "service/deregister/late") == 404
 
 
+def test_a_rename_that_has_timed_out_is_completed_by_its_repetition(host):
+    rename = {"Name": "after", "ID": "twice"}
+    assert host.put(OWNER, "service/register", {"Name": "before", "ID": "twice"}) == 200
+    with host.stalled():
+        assert host.put(OWNER, "service/register", rename) == 504
+
+    assert host.put(OWNER, "service/register", rename) == 200
+    assert [it.service for it in host.disco.list("before", "after", all=True)] == ["after"]
+
+
 def test_the_owner_stays_when_root_changes_a_tag(host):
     service = {"Name": "tagged", "Check": UP}
     assert host.put(OWNER, "service/register", service) == 200
