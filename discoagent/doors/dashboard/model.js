@@ -195,11 +195,12 @@ class View {
     return OVERLAYS.has(member?.state) ? member.state : it.state;
   }
 
-  /** Whether the agent has forgotten the node of a loss. It may never have known the node of one
-      that it did not see happen, and the time of a `forget` is not on record. */
+  /** Whether the agent has forgotten the node of a loss. A restarted agent lists no node that is
+      still down, but keeps its address until a `forget`, whose time is not on record. */
   hasForgotten({before, cause, t}) {
-    const wasSeen = !this.isPast && cause !== "unknown" && t >= this.startedAt;
-    return wasSeen && !this.nodes.has(before.node);
+    if (this.isPast || this.nodes.has(before.node)) return false;
+    const wasSeen = cause !== "unknown" && t >= this.startedAt;
+    return wasSeen || this.status.stored_peers?.includes(before.node) === false;
   }
 
   lastTransition(node, state) {
@@ -241,6 +242,7 @@ class Present extends View {
       this.startedAt = at - status.uptime_ms;
       this.clearVerdicts();
     }
+    if (`${status.stored_peers}` !== `${this.status.stored_peers}`) this.clearVerdicts();
     this.status = status;
   }
 

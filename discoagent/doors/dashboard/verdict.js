@@ -14,6 +14,7 @@ const NEUTRAL = -1; // out of use on purpose, or not on record
 
 const STATE_TEXT = {warning: "with a warning"};
 const URGENCY = {lost: 3, critical: 3, gone: 2, warning: 2, suspect: 2, restarting: 2, pending: 1};
+const NODE_TROUBLES = new Set(["down", ...OVERLAYS]);
 const NODE_LEVEL = {alive: WELL, down: DOWN, left: NEUTRAL, unknown: NEUTRAL};
 
 /** Return the services of a view by name, each with a current `verdict`. Expired losses end. */
@@ -44,7 +45,8 @@ function assess(view, service, lost, at) {
   const remarks = cells.filter(it => it.state !== "passing").map(cell => remarkOn(view, cell));
   const usable = cells.filter(it => USABLE.has(it.state)).length;
   // A node's trouble is told once, at the node, unless a service has nothing else to offer.
-  const own = usable ? remarks.filter(it => !it.isOfNode) : remarks;
+  const isToldAtNode = it => it.isOfNode && NODE_TROUBLES.has(view.nodes.get(it.node)?.state);
+  const own = usable ? remarks.filter(it => !isToldAtNode(it)) : remarks;
   return {
     at,
     cells,
@@ -60,14 +62,14 @@ function assess(view, service, lost, at) {
 
 function levelOf(usable, remarks, at) {
   // An instance that was out of use takes no capacity with it, however it ends.
-  const hasFailed = remarks.some(
+  const failures = remarks.filter(
     it => it.state === "critical" || (it.state === "lost" && !it.wasOutOfUse),
   );
   if (!usable) {
     const isStuck = remarks.some(it => it.state === "pending" && at - it.since > STARTING_MS);
-    return hasFailed || isStuck ? DOWN : NOTABLE;
+    return failures.length || isStuck ? DOWN : NOTABLE;
   }
-  if (hasFailed) return IMPAIRED;
+  if (failures.some(it => !it.isOfNode)) return IMPAIRED;
   return remarks.some(it => !PLANNED.has(it.state)) ? NOTABLE : WELL;
 }
 

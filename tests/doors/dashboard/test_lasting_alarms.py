@@ -57,7 +57,7 @@ def wait_for_state_of_b(a, state):
     wait_until(lambda: (state, "b") in {(it.state, it.node) for it in a.members()})
 
 
-def test_a_loss_outlasts_restarts_and_ends_with_its_node(tabs, a, b):
+def test_a_loss_outlasts_restarts_and_ends_with_its_node(tabs, cluster, a, b):
     def shows(headline, cells):
         for page in tabs:
             expect(page.locator("#services .cell")).to_have_text(cells)
@@ -80,6 +80,9 @@ def test_a_loss_outlasts_restarts_and_ends_with_its_node(tabs, a, b):
 
     a.forget("b")
     shows("All is well", ["a:83"])
+    with away(cluster, "a"):
+        pass
+    shows("This agent has reached no peer", ["a:83"])  # b was its seed
 
 
 def test_a_held_rollout_stays_in_sight(tabs, cluster, a, b):

@@ -8,6 +8,7 @@ from discoagent import Disco
 from discoagent.model.instance import rfc3339
 from tests.agent.harness import Cluster
 from tests.doors.dashboard.replay import moment, replay, saved_data, shown
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -16,6 +17,7 @@ EVENTS = {
     "start": ("added", "registered"),
     "stop": ("removed", "exit:SIGTERM"),
     "kill": ("removed", "exit:SIGKILL"),
+    "hide": ("removed", "node-down"),
 }
 
 
@@ -101,4 +103,38 @@ def test_a_loss_stays_if_its_node_is_down_or_unknown_since_the_start_of_the_agen
 
     del data["members"][1]
     data["status"]["uptime_ms"] = 60_000
-    assert shown(data)["text"] == IMPAIRED
+    for stored in (["b"], None):
+        data["status"]["stored_peers"] = stored
+        assert shown(data)["text"] == IMPAIRED
+
+
+@pytest.mark.parametrize("members", ["a", "ab"], ids=["still away", "back without it"])
+def test_the_headline_tells_a_loss_that_its_node_no_longer_explains(sample, members):
+    data = after(sample, "hide b1, wait 5", members)
+    data["status"] |= {"uptime_ms": 60_000, "stored_peers": ["b"]}
+    page = shown(data)
+
+    assert page["text"] == "All services are up"
+    assert "b1 on b lost 5 min ago: b went down" in page["deck"]
+
+
+@pytest.mark.release_only
+def test_a_restarted_agent_tells_a_forgotten_node_from_one_that_is_down():
+    with Cluster("a", "b", "c") as cluster, Disco(cluster["a"].socket) as a:
+
+        def cells():
+            return shown(saved_data(cluster["a"].socket))["services"]["app"]["cells"]
+
+        for node in "abc":
+            with Disco(cluster[node].socket) as disco:
+                disco.register("app", id="1", static=True, hold=False, wait_seen="all")
+        for node in "bc":
+            cluster[node].kill()
+        wait_until(lambda: len(a.list(all=True)) == 1)
+        a.forget("b")
+        assert cluster["a"].stop() == 0
+        cluster.start("a")
+        assert cells() == {"app/1@a": "passing", "app/1@c": "lost"}
+
+        a.forget("c")
+        assert cells() == {"app/1@a": "passing"}
