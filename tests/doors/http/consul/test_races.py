@@ -76,6 +76,18 @@ def test_different_ids_do_not_wait_for_each_other(host):
     assert time.monotonic() - began < DEADLINE
 
 
+@pytest.fixture
+def calm_host():
+    """A door that is unsure of earlier changes first asks for the owner, and times out in that."""
+    with (
+        scratch_directory() as directory,
+        start_agent(directory) as agent,
+        HttpDoor(agent.socket, module="tests.doors.http.patient_registrar") as door,
+        Disco(agent.socket, timeout=DEADLINE) as disco,
+    ):
+        yield Host(agent, door, disco)
+
+
 @pytest.mark.parametrize(
     ("path", "body", "undo"),
     [
@@ -85,7 +97,8 @@ def test_different_ids_do_not_wait_for_each_other(host):
     ],
     ids=["a service", "a rename", "a check"],
 )
-def test_a_deregistration_undoes_a_registration_that_has_timed_out(host, path, body, undo):
+def test_a_deregistration_undoes_a_registration_that_has_timed_out(calm_host, path, body, undo):
+    host = calm_host
     assert host.put(0, "service/register", {"Name": "base", "Tags": [undo]}) == 200
     with ExitStack() as stack:
         with host.stalled():
