@@ -16,7 +16,6 @@ class Handler(http.server.BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def handle(self):
-        self.server.connections += 1
         try:
             super().handle()
         except ConnectionError:  # haproxy closes by a reset
@@ -79,7 +78,6 @@ class Server(http.server.ThreadingHTTPServer):
     """`mode` is a status, "hang", or "break", which closes the connection without a response."""
 
     request_queue_size = 1024
-    connections = 0
 
     def __init__(self, mode=200, address="127.0.0.1", port=None):
         self.address_family = socket.AF_INET6 if ":" in address else socket.AF_INET

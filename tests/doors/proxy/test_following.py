@@ -1,6 +1,7 @@
 """How the proxy follows the catalog, across reloads and the absence of each of its parts."""
 
 import http.client
+import re
 import shutil
 import signal
 import socket
@@ -83,17 +84,23 @@ def test_a_new_service_takes_one_reload_which_fails_no_call():
         proxy.feeder.line(f"{RELOADED}, because {new} is a new service")
 
 
-def test_an_instance_gets_no_connection_without_a_call():
-    """haproxy runs checks when it starts, and when a server is added."""
-    with world() as proxy:
-        name, *servers = proxy.service(200, 200)
-        proxy.register(name, (added := proxy.server()).port)
-        proxy.wait_for(name, [it.port for it in (*servers, added)])
-        proxy.reload()
-        wait_until(lambda: ",L4OK," in proxy.ask("show stat"))
-        proxy.spread(name, 60)
+def delays(proxy):
+    """Return how often the newest process has delayed a call."""
+    rows = (it.split(",") for it in proxy.ask("show stat").splitlines())
+    return next(int(it[7]) for it in rows if it[:2] == ["delay", "FRONTEND"])
 
-        assert sum(it.connections for it in (*servers, added)) == 60
+
+def test_an_instance_gets_no_connection_without_a_call():
+    """haproxy checks its first server at the start. That would fail at a closed port."""
+    with world() as proxy:
+        for port in (ports := [free_port(), free_port()]):
+            proxy.register("closed", port)
+        proxy.wait_for("closed", ports)
+        proxy.reload()
+
+        results = wait_until(lambda: set(re.findall(r",(L4\w+),", proxy.ask("show stat"))))
+
+        assert results == {"L4OK"}
 
 
 def test_a_connection_that_was_idle_during_a_reload_follows_later_changes():
@@ -109,6 +116,7 @@ def test_a_connection_that_was_idle_during_a_reload_follows_later_changes():
         assert second.call(None, f"/{name}/redirect?/x").location == f"/{name}/x"
         assert (third.call(new, method="POST").status, len(breaking.calls)) == (502, 1)
         assert (first.sock, second.sock) == (None, None)  # so the old process can end
+        assert delays(proxy) == 0
 
 
 def test_a_reload_forgets_errors():
@@ -136,16 +144,12 @@ def test_a_call_directly_after_the_first_registration_succeeds():
 
 
 def test_only_the_first_calls_of_an_absent_service_wait():
-    def delays():
-        rows = (it.split(",") for it in proxy.ask("show stat").splitlines())
-        return next(int(it[7]) for it in rows if it[:2] == ["delay", "FRONTEND"])
-
     with world() as proxy:
         began = time.monotonic()
-        assert (proxy.call("absent").status, delays()) == (503, 4)
+        assert (proxy.call("absent").status, delays(proxy)) == (503, 4)
         assert time.monotonic() - began > 1.9
 
-        assert (proxy.spread("absent", 20), delays()) == ({None: 20}, 4)
+        assert (proxy.spread("absent", 20), delays(proxy)) == ({None: 20}, 4)
 
 
 @pytest.mark.parametrize(
