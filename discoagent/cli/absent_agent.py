@@ -23,10 +23,7 @@ def wait_for[T](ask: Callable[[], T], report: Callable[[str], None]) -> T:
         return ask()
     except ABSENT as error:
         report(f"waiting for the agent: {error.message}")
-    while True:
-        time.sleep(RETRY_SECONDS)
-        with suppress(*ABSENT):
-            return ask()
+    return _retry(ask)
 
 
 def go_on_in_background(
@@ -48,10 +45,11 @@ def go_on_in_background(
     with open(os.devnull, "r+b") as nothing:
         os.dup2(nothing.fileno(), sys.stdin.fileno())
         os.dup2(nothing.fileno(), sys.stdout.fileno())
+    _retry(lambda: ask() if start_of(pid) == started else None)
+
+
+def _retry[T](ask: Callable[[], T]) -> T:
     while True:
         time.sleep(RETRY_SECONDS)
-        if start_of(pid) != started:
-            return
         with suppress(*ABSENT):
-            ask()
-            return
+            return ask()

@@ -12,11 +12,10 @@ TABLES = ("/proc/self/net/tcp", "/proc/self/net/tcp6")
 _LISTENING = "0A"  # include/net/tcp_states.h
 
 
-def refusal(at: Endpoint, former_users: Collection[int] = ()) -> int | None:
-    """Return the errno that listening on this address of the host would give, or None.
+def bind_errno(at: Endpoint) -> int | None:
+    """Return the errno that listening on this address of the host would give now, or None.
 
-    A port on which this user or one of `former_users` listens counts as free: that is taken for the
-    program itself. The probe only binds, so it cannot take the port from a program that starts.
+    The probe only binds, so it cannot take the port from a program that starts.
     """
     family = socket.AF_INET6 if ":" in at.host else socket.AF_INET
     try:
@@ -24,10 +23,19 @@ def refusal(at: Endpoint, former_users: Collection[int] = ()) -> int | None:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(socket.getaddrinfo(at.host, at.port, family, socket.SOCK_STREAM)[0][4])
     except OSError as error:
-        ours = {os.geteuid(), *former_users}
-        if error.errno != errno.EADDRINUSE or ours.isdisjoint(_listeners(at.port)):
-            return error.errno
+        return error.errno
     return None
+
+
+def refusal(at: Endpoint, former_users: Collection[int] = ()) -> int | None:
+    """Return `bind_errno` for a program that may already run.
+
+    A port on which this user or one of `former_users` listens counts as free: that is taken for the
+    program itself.
+    """
+    code, ours = bind_errno(at), {os.geteuid(), *former_users}
+    is_own = code == errno.EADDRINUSE and not ours.isdisjoint(_listeners(at.port))
+    return None if is_own else code
 
 
 def rows(table: str) -> Iterator[str]:

@@ -1,11 +1,10 @@
 """The findings of `doctor` on a host whose proxy is enabled."""
 
-from ipaddress import ip_address
 from pathlib import Path
 
 from discoagent.cli.commands.proxy.requirements import UNIT, haproxy_problem
 from discoagent.client.calls import Diagnosis
-from discoagent.endpoints import Endpoint
+from discoagent.endpoints import Endpoint, is_loopback
 from discoagent.system import resolver, unit_jobs
 from discoagent.system.unit_files import OWN_UNITS
 
@@ -37,7 +36,7 @@ def _examine_feeder() -> Diagnosis:
 def _examine_names() -> list[Diagnosis]:
     addresses = [it.host for it in resolver.looked_up([PROBE], LOOKUP_SECONDS).get(PROBE, ())]
     advice = "install libnss-myhostname, or use systemd-resolved"
-    if foreign := [it for it in addresses if not ip_address(it).is_loopback]:
+    if foreign := [it for it in addresses if not is_loopback(it)]:
         text = f"NAME.localhost resolves to {foreign[0]}, so calls would bypass the proxy"
         return [Diagnosis(UNIT, "problem", text, advice)]
     text = "NAME.localhost does not resolve on this host"

@@ -3,12 +3,12 @@
 import errno
 import os
 import re
-import socket
 import subprocess
-from contextlib import suppress
 lazy import shutil  # it loads libraries of compression, unless the feeder has hidden them
 
+from discoagent.endpoints import Endpoint
 from discoagent.system.extras import numbers
+from discoagent.system.ports import bind_errno
 
 UNIT = "discoagent-proxy"  # and its user
 PORT_DEFAULT = 8400
@@ -41,22 +41,11 @@ def haproxy_problem() -> str | None:
 
 
 def port_problem(port: int) -> str | None:
-    """Return why haproxy could not listen on its port, or None.
-
-    The probes only bind. Unlike a listener, they do not keep a starting haproxy from the port.
-    """
-    for family, host, shown in (
-        (socket.AF_INET, "127.0.0.1", "{}"),
-        (socket.AF_INET6, "::1", "[{}]"),
-    ):
-        with suppress(OSError), socket.socket(family) as probe:  # the host may lack IPv6
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            address = f"{shown.format(host)}:{port}"
-            try:
-                probe.bind((host, port))
-            except OSError as error:
-                if error.errno == errno.EADDRINUSE:
-                    return f"another program listens on {address}: stop it, or choose another port"
-                if error.errno == errno.EACCES:
-                    return f"this user may not listen on {address}: choose a port above 1023"
+    """Return why haproxy could not listen on its port, or None. The host may lack IPv6."""
+    for at in (Endpoint("127.0.0.1", port), Endpoint("::1", port)):
+        code = bind_errno(at)
+        if code == errno.EADDRINUSE:
+            return f"another program listens on {at}: stop it, or choose another port"
+        if code == errno.EACCES:
+            return f"this user may not listen on {at}: choose a port above 1023"
     return None
