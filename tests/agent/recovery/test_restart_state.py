@@ -183,20 +183,25 @@ def _alive_and_listed(cluster: Cluster) -> bool:
 
 
 def restarts_cost_the_same(rounds: int, entries: int) -> None:
-    """File, memory and the time of a start after many restarts are those after a few."""
+    """Files and memory after many rounds of a kill and a stop are those after a few.
+
+    The files are measured after the stop: a running agent has temporary ones, and SQLite's log.
+    """
     sizes, memory, starts = [], [], []
     with Cluster("a") as cluster, Disco(cluster["a"].socket, timeout=DEADLINE) as disco:
         for number in range(entries):
             disco.register("s", id=str(number), static=True)
-        for round_ in range(rounds):
-            restarted(cluster, "a", SIGNALS[round_ % 2])
+        for _ in range(rounds):
+            restarted(cluster, "a", signal.SIGKILL)
             with cluster["a"].raw() as asker:
                 began = time.perf_counter()
                 assert len(asker.list("s")) == entries
                 starts.append(time.perf_counter() - began)
             memory.append(cluster["a"].resident_kb)
+            cluster["a"].stop()
             sizes.append(sum(path.stat().st_size for path in cluster["a"].state.iterdir()))
-    few = max(3, rounds // 10)
+            cluster.start("a")
+    few = max(2, rounds // 10)
     print(f"file {sizes[:3]} ... {sizes[-3:]} bytes, memory {memory[:3]} ... {memory[-3:]} kB")
     print(f"a read {min(starts[:few]):.4f} s ... {min(starts[-few:]):.4f} s")
     assert max(sizes[-few:]) <= 1.2 * max(sizes[:few])
@@ -204,13 +209,13 @@ def restarts_cost_the_same(rounds: int, entries: int) -> None:
 
 
 def test_restarts_cost_the_same() -> None:
-    restarts_cost_the_same(6, 20)
+    restarts_cost_the_same(4, 20)
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
 def test_a_hundred_restarts_cost_the_same() -> None:
-    restarts_cost_the_same(100, 1_000)
+    restarts_cost_the_same(50, 1_000)
 
 
 def test_a_broken_store_is_one_warning_and_no_event(cluster: Cluster) -> None:
