@@ -1,17 +1,28 @@
 """The proxy of `dev`: the two programs that systemd runs on a host."""
 
 import signal
+import socket
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
 from discoagent.cli.child import Child, Signals
-from discoagent.cli.commands.dev.doors import DoorPort, proxy_serves
+from discoagent.cli.command import usage
+from discoagent.cli.commands.dev.doors import DoorPort, reserve_door
 from discoagent.cli.commands.proxy import requirements
 from discoagent.cli.commands.proxy.haproxy import FILE, MASTER_SOCKET
 from discoagent.errors import DiscoError
 from discoagent.paths import exists
 from discoagent.system.interpreter import module_command
+
+
+def reserve_proxy_port(port: int) -> DoorPort:
+    """No other port will do: the URLs of the applications would reach another cluster's proxy."""
+    if problem := requirements.haproxy_problem():
+        usage(f"--proxy: {problem}", "proxy")
+    if problem := requirements.port_problem(port):
+        usage(f"--proxy: {problem} with --proxy-port", "proxy-port")
+    return reserve_door("proxy", port)
 
 
 class DevProxy:
@@ -24,7 +35,7 @@ class DevProxy:
         self._signals = signals
         self._log = directory / "proxy.log"
 
-    def advance(self, socket: str) -> bool:
+    def advance(self, agent_socket: str) -> bool:
         """Start the next program if it is due; return whether the proxy answers.
 
         Raises DiscoError if a program has ended.
@@ -33,12 +44,17 @@ class DevProxy:
             raise DiscoError(ended)
         file = self._directory / FILE
         if not self.children:
-            options = ["--port", str(self._port.port), "--socket", socket]
+            options = ["--port", str(self._port.port), "--socket", agent_socket]
             self._start([*module_command("discoagent.cli"), "proxy", self._directory, *options])
         elif len(self.children) == 1 and exists(file):
             program = requirements.haproxy_program() or "haproxy"
             self._start([program, "-W", "-S", self._directory / MASTER_SOCKET, "-f", file])
-        return len(self.children) == 2 and proxy_serves(self._port)
+        return len(self.children) == 2 and self._serves()
+
+    def _serves(self) -> bool:
+        """Return whether haproxy has opened its port, which it does with the first list."""
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self._port.port)) == 0
 
     def newly_ended(self) -> str | None:
         """Return a message with the end of the log, once for each program that has ended."""
