@@ -4,10 +4,9 @@ Tests and random worlds drive it by the methods of `World`.
 """
 
 from bisect import insort
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from enum import Enum
-from functools import partial
 from random import Random
 
 from discoagent.core.effects import EntryEvent
@@ -16,11 +15,10 @@ from discoagent.core.messages import Parting
 from discoagent.core.replica import Replica
 from discoagent.core.timing import Timing
 from discoagent.sim.checks import Checks, demand_silence, settle
-from discoagent.sim.costs import START, ChargedHost
+from discoagent.sim.costs import ChargedHost
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import ModelEntry, Snapshot, StoreCopy, versions
 from discoagent.sim.network import PORT
-from discoagent.sim.processor import Processor
 from discoagent.sim.profile import Profile
 from discoagent.sim.timeline import Progress
 from discoagent.sim.traffic import RuledHost
@@ -237,23 +235,6 @@ class World(Cluster):
                 host.resume()
 
         self.at(seconds, go_on)
-
-    # ---- CPU time, if the profile is `charged`
-
-    def share(self, processor: Processor, names: Iterable[str]) -> None:
-        """Let these hosts run on one processor from now on."""
-        for name in names:
-            self._charged(name).run_on(processor)
-
-    def launch(self, name: str, cost: float = START) -> None:
-        """Start an agent again, once its process has had `cost` seconds of CPU time."""
-        self.say(name, "is launched")
-        self._charged(name).main.run(cost, partial(self.start, name))
-
-    def _charged(self, name: str) -> ChargedHost:
-        host = self.hosts[name]
-        assert isinstance(host, ChargedHost), "it needs a profile that is `charged`"
-        return host
 
     # ---- registrations
 

@@ -1,5 +1,6 @@
 """Hosts that share a processor: an overload ends with its cause, and takes no bystander down."""
 
+from functools import partial
 from math import inf
 
 import pytest
@@ -22,6 +23,12 @@ SOAK = (pytest.mark.soak, pytest.mark.timeout(3_600))
 sizes = pytest.mark.parametrize("size", [SMALL, pytest.param(FULL_SIZE, marks=SOAK)])
 
 
+def share(world, processor, names):
+    """Let these hosts run on one processor from now on."""
+    for name in names:
+        world.hosts[name].run_on(processor)
+
+
 class SharedCore:
     """An idle cluster on one processor. A smaller one has a slower processor, and the same load."""
 
@@ -34,7 +41,7 @@ class SharedCore:
         for host in world.hosts.values():
             self._watch(host)
         world.run(3)
-        world.share(self.processor, world.names)
+        share(world, self.processor, world.names)
         self.idle = self.load()
 
     def _watch(self, host):
@@ -59,7 +66,8 @@ class SharedCore:
         for name in names:
             end(self.world, name)
         for name in names:
-            self.world.launch(name, costs.START * self.peers)
+            start = partial(self.world.start, name)
+            self.world.hosts[name].main.run(costs.START * self.peers, start)
 
     def rests_within(self, seconds):
         """Do all agents agree by then, and is the load back within ten points of idle?"""
@@ -149,10 +157,10 @@ def test_one_host_gets_half_of_what_it_needs(size):
     """After a minute of that it has its share again."""
     core = SharedCore(size)
     world, held = core.world, core.world.names[:1]
-    world.share(Processor(world, core.speed * core.idle / size / 2), held)
+    share(world, Processor(world, core.speed * core.idle / size / 2), held)
     world.run(60)
     assert agreement(world) is not None
-    world.share(core.processor, held)
+    share(world, core.processor, held)
 
     assert core.rests_within(10)
     assert core.downs_without(held) == set()

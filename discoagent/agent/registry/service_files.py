@@ -140,9 +140,8 @@ class ServiceFiles:
             self.close()
         reading = await asyncio.to_thread(self._read, None)
         self._compare_checks(reading.checks, reading.outcome, actor, dry_run=dry_run)
-        await run_in_slices(
-            self._compare(reading, reading.wanted, actor, dry_run=dry_run), SLICE_SECONDS
-        )
+        steps = self._compare(reading, reading.wanted, actor, dry_run=dry_run)
+        await run_in_slices(steps, SLICE_SECONDS)
         return reading.outcome
 
     def close(self) -> None:

@@ -63,10 +63,6 @@ class Datacenters(Timeline):
             for name in site.hosts:
                 site.start(name, restore=Restore.REBOOT)
 
-    def links_of(self, *gateways: str) -> list[Link]:
-        """Return the links that have all these ends, such as `east/g1`; without any, all links."""
-        return [it for it in self.links if {str(it.reader), str(it.source)} >= set(gateways)]
-
     def settle(self) -> float:
         """Wait for the end of all faults; require agreement, then silence, then free memory.
 

@@ -50,13 +50,18 @@ def is_fresh(world: Datacenters, watch: Watch) -> bool:
     return watch.view is not None and watch.view.condition(world.now) is Condition.FRESH
 
 
+def links_of(world: Datacenters, *gateways: str) -> list:
+    """Return the links that have all these ends, such as `east/g1`; without any, all links."""
+    return [it for it in world.links if {str(it.reader), str(it.source)} >= set(gateways)]
+
+
 def cut(world: Datacenters, seconds: float, *gateways: str) -> None:
-    for link in world.links_of(*gateways):
+    for link in links_of(world, *gateways):
         link.cut(seconds)
 
 
 def lag(world: Datacenters, by: float, *gateways: str) -> None:
-    for link in world.links_of(*gateways):
+    for link in links_of(world, *gateways):
         link.lag(20, by)
 
 
@@ -356,7 +361,7 @@ def test_a_gateway_that_is_not_ready_removes_nothing() -> None:
     world.run(6)
     west.hold_up("g1", 1.9)
     west.start("g1")
-    for link in world.links_of("west/g1"):
+    for link in links_of(world, "west/g1"):
         link.connect()
     world.settle()
 
@@ -440,7 +445,7 @@ def test_waiting_for_the_slower_source_hides_no_view(early: float) -> None:
     cut(world, 20, "east/g2")
     cut(world, 3, "east/g1")
     world.run(2)
-    for link in world.links_of("east/g1"):
+    for link in links_of(world, "east/g1"):
         link.clog(watch.view.date + 8 - early - world.now)
     world.run(8)
 
