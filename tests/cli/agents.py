@@ -77,10 +77,12 @@ Pair = tuple[Agent, Agent]
 
 
 def clear(disco: Disco) -> None:
-    """Remove all instances and metas of an agent."""
+    """Remove all instances, their maintenance, and the metas of an agent."""
     node = disco.ping()["node"]
     for instance in disco.list(node=node, all=True):
         disco.deregister(instance.name)
+    for name in disco.status()["maint_absent"]:
+        disco.maint(name, on=False)
     for topic in disco.presence():
         for meta in disco.tracked(topic["topic"]):
             if meta.node == node:
