@@ -78,21 +78,28 @@ class TurnWait:
         self._options, self._arguments, self._return_ms = options, arguments, 1000 * return_seconds
         self._reason: str = arguments.get("reason") or ""
         self._may_have_begun = False
+        self._signal: int | None = None
         self.is_nested = False  # the job that has the turn has started this command
 
     def wait(self) -> list[str]:
         """Return once this node is in maintenance, with the nodes that have not confirmed that."""
         with self._options.client(_WaitingDisco, waits=True) as disco:
-            disco.waiter = self
-            return disco.wait_turn(
-                timeout=self._options.timeout, report=self._report, **self._arguments
-            )
+            disco.waiter, timeout = self, self._options.timeout
+            unconfirmed = disco.wait_turn(timeout=timeout, report=self._report, **self._arguments)
+        self._raise_if_stopped()
+        return unconfirmed
+
+    def _raise_if_stopped(self) -> None:
+        """Python discards the error of a signal handler that has run within a finalizer."""
+        if self._signal is not None:
+            raise StoppedError(self._signal)
 
     def _report(self, reason: str) -> None:
         info(f"waiting: {plain(reason)}", quiet=self._options.quiet)
 
     def local_answer(self, disco: Disco) -> list[str] | None:
         """Return the reasons to wait, if this host's jobs decide them; else None."""
+        self._raise_if_stopped()
         status = NodeStatus.ask(disco)
         if status.maint and status.maint == os.environ.get(JOB_VARIABLE):
             self.is_nested = True
@@ -111,6 +118,7 @@ class TurnWait:
         """Raise StoppedError for a signal. After any error, end the maintenance that this began."""
 
         def stop(number: int, _: object) -> Never:
+            self._signal = number
             raise StoppedError(number)
 
         before = {number: signal.signal(number, stop) for number in not_ignored(STOPPING)}
