@@ -84,6 +84,7 @@ class Container(NamedTuple):
         ports = (answer.get("NetworkSettings") or {}).get("Ports") or {}
         if is_podman and host.get("NetworkMode") == "bridge" and not _has_network(answer):
             ports = {}  # it still lists them after `podman network disconnect`
+        all_published = host.get("PublishAllPorts") and config.get("ExposedPorts")
         started = state.get("StartedAt")
         return cls(
             id=answer["Id"],
@@ -107,10 +108,7 @@ class Container(NamedTuple):
             requested=_protocols(host.get("PortBindings") or ()),
             exposed=_protocols(config.get("ExposedPorts") or ()),
             is_one_off=labels.get(ONE_OFF) == "True",
-            asks_for_ports=bool(
-                host.get("PortBindings")
-                or (host.get("PublishAllPorts") and config.get("ExposedPorts"))
-            ),
+            asks_for_ports=bool(host.get("PortBindings") or all_published),
         )
 
     @property
