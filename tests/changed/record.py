@@ -23,11 +23,12 @@ from tests.changed.recorder import DIRECTORY, Trace
 from tests.house.project import ROOT, python_files, shown
 
 # Times are those of the recording, whose workers share the cores. Alone, a test takes about half.
-BUDGET_SECONDS = 3.0  # for one source file
+BUDGET_SECONDS = 6.0  # for one source file
 WHOLE_FILE_SECONDS = 0.6  # a cheaper test file runs whole: it asserts more than its lines show
 IMPORT_SECONDS = 0.15  # of a test file
-TESTS_MAX = 8
-REPEAT_WORTH = 0.1  # of a line that a further test reaches, which may assert something else
+TESTS_MAX = 12
+REPEAT_WORTH = 0.2  # of a line that a further test reaches, which may assert something else
+SIGN_WORTH = 3  # a factor for each sign that a test is about the source file
 
 
 def record(sources, directory, *arguments):
@@ -67,9 +68,11 @@ def candidates(tests):
 def choose(source, lines, tests):
     """Return the names of the best tests for a source file with these lines.
 
-    The test file that is named after the source counts double, because it asserts the most.
+    A test that is about the file asserts more of what it executes there. So it counts more if it is
+    in the file's folder, and if its name has the file's.
     """
-    namesake = f"tests/{source.parent.relative_to('discoagent') / f'test_{source.name}'}"
+    folder, topic = Path("tests", *source.parts[1:-1]), source.stem.strip("_").removesuffix("s")
+    beside = f"{folder}/test_"
     reach = {name: common for name, it in tests.items() if (common := it.lines & lines)}
     chosen, files, reached, left = [], set(), Counter(), BUDGET_SECONDS
 
@@ -79,7 +82,8 @@ def choose(source, lines, tests):
 
     def worth(name):
         gain = sum(REPEAT_WORTH ** reached[it] for it in reach[name]) / cost(name)
-        return 2 * gain if name.startswith(namesake) else gain
+        signs = name.startswith(beside) + (topic in name)
+        return gain * SIGN_WORTH**signs
 
     while len(chosen) < TESTS_MAX:
         fitting = [it for it in reach if it not in chosen and (not chosen or cost(it) <= left)]

@@ -108,6 +108,17 @@ def test_the_choice_prefers_cheap_tests_and_keeps_its_budget():
     assert chosen(5) == []
 
 
+@pytest.mark.parametrize("about", ["tests/a/test_x.py::test_y", "tests/b/test_x.py::test_lease"])
+def test_the_choice_prefers_a_test_that_is_about_the_file(about):
+    seconds = 0.6 * record.BUDGET_SECONDS  # so only one fits
+    tests = {
+        about: Trace(seconds, 0.0, {1}),
+        "tests/c/test_x.py::test_y": Trace(seconds, 0.0, {1, 2}),
+    }
+
+    assert record.choose(Path("discoagent/a/leases.py"), {1, 2}, tests) == [about]
+
+
 KILLED = """
 import subprocess, sys
 from discoagent.model.duration import parse
