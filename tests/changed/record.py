@@ -1,8 +1,8 @@
 """`python -m tests.changed.record` writes `table.txt`, the tests that `pytest --changed` runs.
 
 It runs the quick and the slow tests of the landing run, and records the lines that each executes,
-also in child processes. Then it chooses for each source file the tests that reach most of its lines
-in the least time.
+also in child processes. Then it chooses for each source file, and for each of its functions, the
+tests that reach most of its lines in the least time.
 """
 
 import marshal
@@ -13,21 +13,23 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter, defaultdict
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from tests.changed import tracer
+from tests.changed.functions import functions
 from tests.changed.plugin import TABLE
 from tests.changed.recorder import DIRECTORY, Trace
 from tests.house.project import ROOT, python_files, shown
 
 # Times are those of the recording, whose workers share the cores. Alone, a test takes about half.
-BUDGET_SECONDS = 6.0  # for one source file
+BUDGET_SECONDS = 4.0  # for one source file or function
 WHOLE_FILE_SECONDS = 0.6  # a cheaper test file runs whole: it asserts more than its lines show
 IMPORT_SECONDS = 0.15  # of a test file
 TESTS_MAX = 12
-REPEAT_WORTH = 0.2  # of a line that a further test reaches, which may assert something else
+REPEAT_WORTH = 0.5  # of a line that a further test reaches, which may assert something else
 SIGN_WORTH = 3  # a factor for each sign that a test is about the source file
 
 
@@ -66,7 +68,7 @@ def candidates(tests):
 
 
 def choose(source, lines, tests):
-    """Return the names of the best tests for a source file with these lines.
+    """Return the names of the best tests for these lines of a source file.
 
     A test that is about the file asserts more of what it executes there. So it counts more if it is
     in the file's folder, and if its name has the file's.
@@ -85,8 +87,12 @@ def choose(source, lines, tests):
         signs = name.startswith(beside) + (topic in name)
         return gain * SIGN_WORTH**signs
 
+    alike = defaultdict(list)  # thousands of tests may reach the same lines
+    for name in sorted(reach, key=lambda it: (-worth(it), it)):
+        alike[frozenset(reach[name])].append(name)
+    best_ones = [name for names in alike.values() for name in names[: 2 * TESTS_MAX]]
     while len(chosen) < TESTS_MAX:
-        fitting = [it for it in reach if it not in chosen and (not chosen or cost(it) <= left)]
+        fitting = [it for it in best_ones if it not in chosen and (not chosen or cost(it) <= left)]
         if not fitting:
             break
         best = max(sorted(fitting), key=worth)
@@ -99,10 +105,19 @@ def choose(source, lines, tests):
 
 def table(tests, offsets):
     """Return the text of the table."""
-    lines, units = [], candidates(tests)
+    rows, units = [], candidates(tests)
     for path, own in offsets.items():
-        if chosen := choose(Path(shown(path)), set(own), units):
-            lines += [shown(path), *(f" {it}" for it in chosen)]
+        source, parts = Path(shown(path)), {shown(path): set(own)}
+        for name, nodes in functions(path.read_bytes()).items():
+            parts[f" {name}"] = {at for it in nodes for at in own[it.lineno : it.end_lineno + 1]}
+        here = {
+            name: replace(it, lines=common)
+            for name, it in units.items()
+            if (common := it.lines & parts[shown(path)])
+        }
+        rows += [(name, it) for name, lines in parts.items() if (it := choose(source, lines, here))]
+    numbers = {it: str(n) for n, it in enumerate(sorted({it for _, row in rows for it in row}))}
+    lines = [*numbers, *(" ".join([name, *map(numbers.get, row)]) for name, row in rows)]
     return "".join(f"{it}\n" for it in lines)
 
 

@@ -8,20 +8,23 @@ import pytest
 
 from discoagent.model import duration
 from tests.changed import record, tracer
-from tests.changed.plugin import QUICK, TABLE, WHOLE, changed_files, selection
+from tests.changed.functions import functions
+from tests.changed.plugin import QUICK, TABLE, WHOLE, changed_files, read_table, selection
 from tests.changed.recorder import Trace
 
 TREE = {
     TABLE: """\
-discoagent/a/known.py
+tests/a/test_quick.py
+tests/a/test_slow.py::test_one
+tests/a/test_slow.py::test_gone(
+tests/a/test_gone.py
+tests/a/test_slow.py::test_on
+discoagent/a/known.py 0 1 2 99
 
 a damaged line
- tests/a/test_quick.py
- tests/a/test_slow.py::test_one
- tests/a/test_slow.py::test_gone(
-discoagent/a/stale.py
- tests/a/test_gone.py
- tests/a/test_slow.py::test_on
+ first 0
+ Some.method 1
+discoagent/a/stale.py 3 4
 """,
     "tests/a/test_quick.py": "",
     "tests/a/test_slow.py": "pytestmark = pytest.mark.thorough\ndef test_one(): ...",
@@ -65,18 +68,60 @@ def test_without_a_table_a_source_file_gets_its_folder(root):
     assert selection(root, ["discoagent/a/known.py"]) == {root / "tests/a/test_quick.py": {QUICK}}
 
 
-@pytest.mark.thorough
-def test_the_files_that_differ(root, monkeypatch):
-    def git(*words):
+@pytest.fixture
+def git(root, monkeypatch):
+    def run(*words):
+        if not shutil.which("git"):
+            pytest.skip("missing: git")
         identity = ["-c", "user.name=test", "-c", "user.email=test@example.test"]
         subprocess.run(["git", *identity, *words], cwd=root, check=True, capture_output=True)
 
     monkeypatch.setenv("GIT_CEILING_DIRECTORIES", str(root.parent))
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
+    return run
+
+
+SOURCE = """
+import os
+LIMIT = 1
+def first(): return "a"
+def unrecorded(): return "b"
+class Some:
+    def method(self):
+        def nested(): return "c"
+"""
+OF_FIRST, OF_METHOD = {"test_quick.py": {WHOLE}}, {"test_slow.py": {"test_one"}}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("edits", "expected"),
+    [
+        ({'"a"': "0", "os": "sys"}, OF_FIRST),
+        ({'"c"': "0"}, OF_METHOD),
+        ({'"a"': "0", "1": "2"}, OF_FIRST | OF_METHOD),
+        ({'"a"': "0", '"b"': "0"}, OF_FIRST | OF_METHOD),
+        ({'"a"': "("}, OF_FIRST | OF_METHOD),
+    ],
+    ids=["function", "method", "constant", "unrecorded", "broken"],
+)
+def test_an_edit_of_only_recorded_functions_gets_their_tests(root, git, edits, expected):
+    (path := root / "discoagent/a/known.py").parent.mkdir(parents=True)
+    path.write_text(SOURCE)
+    for words in (["init"], ["add", "."], ["commit", "-m", "first"]):
+        git(*words)
+
+    for old, new in edits.items():
+        path.write_text(path.read_text().replace(old, new))
+
+    found = selection(root, ["discoagent/a/known.py"])
+    assert {it.name: names for it, names in found.items()} == expected
+
+
+@pytest.mark.thorough
+def test_the_files_that_differ(root, git):
     with pytest.raises(pytest.UsageError, match=r"--changed needs (a )?git"):
         changed_files(root)
-    if not shutil.which("git"):
-        pytest.skip("missing: git")
     (root / ".gitignore").write_text("ignored")
     for words in (["init"], ["add", "."], ["commit", "-m", "first"]):
         git(*words)
@@ -117,6 +162,17 @@ def test_the_choice_prefers_a_test_that_is_about_the_file(about):
     }
 
     assert record.choose(Path("discoagent/a/leases.py"), {1, 2}, tests) == [about]
+
+
+def test_each_function_gets_the_tests_that_execute_it(root):
+    path = Path(duration.__file__)
+    inside = functions(path.read_bytes())["parse"][0].end_lineno
+    tests = {"tests/test_a.py": Trace(0.1, 0.0, {inside}), "tests/test_b.py": Trace(0.1, 0.0, {1})}
+
+    (root / TABLE).write_text(record.table(tests, {path: range(1_000)}))
+
+    rows = {"": ["tests/test_a.py", "tests/test_b.py"], "parse": ["tests/test_a.py"]}
+    assert read_table(root) == {"discoagent/model/duration.py": rows}
 
 
 KILLED = """
