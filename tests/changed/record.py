@@ -25,10 +25,12 @@ from tests.changed.recorder import DIRECTORY, Trace
 from tests.house.project import ROOT, python_files, shown
 
 # Times are those of the recording, whose workers share the cores. Alone, a test takes about half.
-BUDGET_SECONDS = 4.0  # for one source file or function
+BUDGET_SECONDS = 2.0  # for one source file or function
+# A function may take longer to give a line this many tests: one often executes it without a check.
+REPEATS, REPEATS_SECONDS = 3, 12.0
 WHOLE_FILE_SECONDS = 0.6  # a cheaper test file runs whole: it asserts more than its lines show
 IMPORT_SECONDS = 0.15  # of a test file
-TESTS_MAX = 12
+TESTS_MAX = 16
 REPEAT_WORTH = 0.5  # of a line that a further test reaches, which may assert something else
 SIGN_WORTH = 3  # a factor for each sign that a test is about the source file
 
@@ -67,7 +69,7 @@ def candidates(tests):
     return found
 
 
-def choose(source, lines, tests):
+def choose(source, lines, tests, seconds_max=BUDGET_SECONDS):
     """Return the names of the best tests for these lines of a source file.
 
     A test that is about the file asserts more of what it executes there. So it counts more if it is
@@ -76,7 +78,7 @@ def choose(source, lines, tests):
     folder, topic = Path("tests", *source.parts[1:-1]), source.stem.strip("_").removesuffix("s")
     beside = f"{folder}/test_"
     reach = {name: common for name, it in tests.items() if (common := it.lines & lines)}
-    chosen, files, reached, left = [], set(), Counter(), BUDGET_SECONDS
+    chosen, files, reached, spent = [], set(), Counter(), 0.0
 
     def cost(name):
         test, is_loaded = tests[name], name.partition("::")[0] in files
@@ -87,16 +89,20 @@ def choose(source, lines, tests):
         signs = name.startswith(beside) + (topic in name)
         return gain * SIGN_WORTH**signs
 
+    def fits(name):
+        is_needed = any(reached[it] < REPEATS for it in reach[name])
+        return spent + cost(name) <= (seconds_max if is_needed else BUDGET_SECONDS)
+
     alike = defaultdict(list)  # thousands of tests may reach the same lines
     for name in sorted(reach, key=lambda it: (-worth(it), it)):
         alike[frozenset(reach[name])].append(name)
     best_ones = [name for names in alike.values() for name in names[: 2 * TESTS_MAX]]
     while len(chosen) < TESTS_MAX:
-        fitting = [it for it in best_ones if it not in chosen and (not chosen or cost(it) <= left)]
+        fitting = [it for it in best_ones if it not in chosen and (not chosen or fits(it))]
         if not fitting:
             break
         best = max(sorted(fitting), key=worth)
-        left -= cost(best)
+        spent += cost(best)
         chosen.append(best)
         files.add(best.partition("::")[0])
         reached.update(reach[best])
@@ -115,7 +121,10 @@ def table(tests, offsets):
             for name, it in units.items()
             if (common := it.lines & parts[shown(path)])
         }
-        rows += [(name, it) for name, lines in parts.items() if (it := choose(source, lines, here))]
+        for name, lines in parts.items():
+            seconds_max = REPEATS_SECONDS if name.startswith(" ") else 2 * BUDGET_SECONDS
+            if chosen := choose(source, lines, here, seconds_max):
+                rows.append((name, chosen))
     numbers = {it: str(n) for n, it in enumerate(sorted({it for _, row in rows for it in row}))}
     lines = [*numbers, *(" ".join([name, *map(numbers.get, row)]) for name, row in rows)]
     return "".join(f"{it}\n" for it in lines)

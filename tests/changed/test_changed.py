@@ -153,6 +153,12 @@ def test_the_choice_prefers_cheap_tests_and_keeps_its_budget():
     assert chosen(5) == []
 
 
+def test_the_choice_exceeds_its_budget_only_for_lines_with_few_tests():
+    tests = {f"tests/test_{it}.py": Trace(record.BUDGET_SECONDS, 0.0, {1}) for it in "abcdef"}
+
+    assert len(record.choose(Path("discoagent/it.py"), {1}, tests, 100)) == record.REPEATS
+
+
 @pytest.mark.parametrize("about", ["tests/a/test_x.py::test_y", "tests/b/test_x.py::test_lease"])
 def test_the_choice_prefers_a_test_that_is_about_the_file(about):
     seconds = 0.6 * record.BUDGET_SECONDS  # so only one fits
