@@ -5,7 +5,7 @@ import subprocess
 from collections import defaultdict
 
 
-def functions(source):
+def functions(tree):
     """Return the definitions of each function and method. A nested one is part of its parent."""
     found = defaultdict(list)
 
@@ -16,7 +16,7 @@ def functions(source):
             else:
                 visit(child, f"{prefix}{child.name}." if type(child) is ast.ClassDef else prefix)
 
-    visit(ast.parse(source), "")
+    visit(tree, "")
     return found
 
 
@@ -34,11 +34,9 @@ def changed_functions(root, file):
 
 def _parts(source):
     """Return the code of each function, and for None all other code."""
-    parts = {name: list(map(ast.dump, it)) for name, it in functions(source).items()}
-    tree, apart = (
-        ast.parse(source),
-        ast.FunctionDef | ast.AsyncFunctionDef | ast.Import | ast.ImportFrom,
-    )
+    tree = ast.parse(source)
+    parts = {name: list(map(ast.dump, it)) for name, it in functions(tree).items()}
+    apart = ast.FunctionDef | ast.AsyncFunctionDef | ast.Import | ast.ImportFrom
     for node in ast.walk(tree):
         if isinstance(node, ast.Module | ast.ClassDef):
             node.body = [it for it in node.body if not isinstance(it, apart)]

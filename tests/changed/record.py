@@ -5,6 +5,7 @@ also in child processes. Then it chooses for each source file, and for each of i
 tests that reach most of its lines in the least time.
 """
 
+import ast
 import marshal
 import os
 import pickle
@@ -114,7 +115,7 @@ def table(tests, offsets):
     rows, units = [], candidates(tests)
     for path, own in offsets.items():
         source, parts = Path(shown(path)), {shown(path): set(own)}
-        for name, nodes in functions(path.read_bytes()).items():
+        for name, nodes in functions(ast.parse(path.read_bytes())).items():
             parts[f" {name}"] = {at for it in nodes for at in own[it.lineno : it.end_lineno + 1]}
         here = {
             name: replace(it, lines=common)

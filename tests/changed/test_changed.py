@@ -1,5 +1,6 @@
 """`pytest --changed`: which files differ, which tests they get, and how the table is made."""
 
+import ast
 import shutil
 import subprocess
 from pathlib import Path
@@ -172,7 +173,7 @@ def test_the_choice_prefers_a_test_that_is_about_the_file(about):
 
 def test_each_function_gets_the_tests_that_execute_it(root):
     path = Path(duration.__file__)
-    inside = functions(path.read_bytes())["parse"][0].end_lineno
+    inside = functions(ast.parse(path.read_bytes()))["parse"][0].end_lineno
     tests = {"tests/test_a.py": Trace(0.1, 0.0, {inside}), "tests/test_b.py": Trace(0.1, 0.0, {1})}
 
     (root / TABLE).write_text(record.table(tests, {path: range(1_000)}))
